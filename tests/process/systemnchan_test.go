@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
@@ -42,17 +43,18 @@ func TestSystemNchan(t *testing.T) {
 		publishOnce := func(message string) {
 			t.Helper()
 			for channel := range nchanChannels {
-				if err := sender.publish(channel, message); err != nil {
+				if err := sender.publish(channel, message, wait.Deadline); err != nil {
 					t.Fatal(err)
 				}
 			}
 			inbox.await(t, message)
 		}
-		// publishWhenConnected waits for Nchan, which refuses messages while it lacks a node, as on Redis Cluster.
+		// publishWhenConnected waits for Nchan, which refuses messages while it lacks a node, as on Redis Cluster. It may
+		// also leave a request unanswered when it connects again.
 		publishWhenConnected := func(message string) {
 			t.Helper()
 			for channel := range nchanChannels {
-				wait.NoError(t, func() error { return sender.publish(channel, message) })
+				wait.NoError(t, func() error { return sender.publish(channel, message, 5*time.Second) })
 			}
 			inbox.await(t, message)
 		}
@@ -131,8 +133,8 @@ func (n *nchan) url(path string, channel int) string {
 	return fmt.Sprintf("http://%s/%s?channel=%d", n.addr, path, channel)
 }
 
-func (n *nchan) publish(channel int, message string) error {
-	return checkHTTPStatus(n.t, http.MethodPost, n.url("publish", channel), message, http.StatusCreated, http.StatusAccepted)
+func (n *nchan) publish(channel int, message string, timeout time.Duration) error {
+	return checkHTTPStatus(timeout, http.MethodPost, n.url("publish", channel), message, http.StatusCreated, http.StatusAccepted)
 }
 
 // subscribe listens on all channels until the test ends.

@@ -14,7 +14,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -58,12 +57,12 @@ func runIsolated(t *testing.T, body func(t *testing.T)) {
 }
 
 // checkHTTPStatus sends a request, and returns an error unless the response has one of the wanted statuses.
-func checkHTTPStatus(t *testing.T, method, url, body string, want ...int) error {
-	request, err := http.NewRequestWithContext(t.Context(), method, url, strings.NewReader(body))
+func checkHTTPStatus(timeout time.Duration, method, url, body string, want ...int) error {
+	request, err := http.NewRequest(method, url, strings.NewReader(body))
 	if err != nil {
 		return err
 	}
-	response, err := (&http.Client{Timeout: wait.Deadline}).Do(request)
+	response, err := (&http.Client{Timeout: timeout}).Do(request)
 	if err != nil {
 		return err
 	}

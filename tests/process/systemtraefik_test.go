@@ -114,5 +114,5 @@ func (p *traefik) write(command ...any) {
 // await waits until Traefik answers a request for a path with a status.
 func (p *traefik) await(path string, status int) {
 	p.t.Helper()
-	wait.NoError(p.t, func() error { return checkHTTPStatus(p.t, http.MethodGet, "http://"+p.addr+path, "", status) })
+	wait.NoError(p.t, func() error { return checkHTTPStatus(wait.Deadline, http.MethodGet, "http://"+p.addr+path, "", status) })
 }
