@@ -265,3 +265,63 @@ func (c *rawClient) exchange(commandsAndReplies [2]string) {
 		c.t.Errorf("%q was answered %q (%v), want %q", commandsAndReplies[0], got, err, commandsAndReplies[1])
 	}
 }
+
+// TestAScanOutlastsAnOutage lets the only group fail for many request timeouts. A program may take an error for the end
+// of its scan, so each scan command must wait. That wait has a limit, and ends when the server stops.
+func TestAScanOutlastsAnOutage(t *testing.T) {
+	failures := map[string]*flotillav1.Response{"silent": nil, "busy": busyResponse(), "no quorum": {Code: flotillav1.Code_NO_QUORUM}}
+	for name, failure := range failures {
+		t.Run(name, func(t *testing.T) {
+			loopback.Virtual(t, func(t *testing.T) {
+				m := newModel(8, 4)
+				t.Cleanup(m.close)
+				var isDown atomic.Bool
+				s := startClient(t, m, func(q *flotillav1.Request) *flotillav1.Response {
+					// A node that answers a probe would count as still working on a request that this cluster has dropped.
+					isProbe := len(q.Ops) == 0 && len(q.Frame) == 0
+					switch {
+					case isProbe && failure == nil:
+						return nil
+					case !isDown.Load():
+						return m.do(q)
+					case failure == nil:
+						return nil
+					}
+					return &flotillav1.Response{Code: failure.Code}
+				}, func(o *Options) { o.RequestTimeout = requestTimeoutDefault })
+				c := dial(t, s.Addr().String())
+				c.expect(":1\r\n", "HSET", "hash", "f", "v")
+				c.expect(":1\r\n", "SADD", "set", "m")
+				c.expect(":1\r\n", "ZADD", "zset", "1", "m")
+				for _, scan := range [][]string{{"SCAN", "0"}, {"HSCAN", "hash", "0"}, {"SSCAN", "set", "0"}, {"ZSCAN", "zset", "0"}} {
+					want := c.do(scan...)
+					isDown.Store(true)
+					time.AfterFunc(scanWaitMax/2, func() { isDown.Store(false) })
+					if got := c.do(scan...); got != want {
+						t.Fatalf("%q during an outage got %q, want %q", scan, got, want)
+					}
+
+					// A pipeline waits only once.
+					isDown.Store(true)
+					began := time.Now()
+					c.send(strings.Repeat(array(scan...), 3))
+					c.expectReplies("-NOTAPPLIED", "-NOTAPPLIED", "-NOTAPPLIED")
+					if waited := time.Since(began); waited > scanWaitMax*3/2 {
+						t.Errorf("three of %q have failed after %s of virtual time, want one wait", scan, waited)
+					}
+					isDown.Store(false)
+					time.Sleep(time.Minute) // The client forgets the failures.
+				}
+
+				isDown.Store(true)
+				c.send(array("SCAN", "0"))
+				time.Sleep(time.Second)
+				ctx, cancel := context.WithTimeout(t.Context(), scanWaitMax/4)
+				defer cancel()
+				if err := s.Close(ctx); err != nil {
+					t.Errorf("a scan has delayed the stop: %v", err)
+				}
+			})
+		})
+	}
+}

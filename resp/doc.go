@@ -65,6 +65,7 @@
 //	          login.go                   Which user does a connection have?
 //	          rate.go                    How many commands and bytes are there per second?
 //	          ops.go, backend.go         How does an operation look? How does a request reach the cluster?
+//	          patience.go                Which requests start over after a timeout?
 //	          impossiblekeys.go          Which names cannot be keys?
 //	          errors.go, command.go      Which error does a client get? What is a row of the command table?
 //
@@ -143,6 +144,7 @@
 //     may take that long for each 16 MiB.
 //   - SCAN returns every key that exists from its beginning to its end. It repeats keys only after a lost cursor
 //     (see package cursors), or at the finder port. Every number is a valid cursor.
+//   - A step of a scan command waits for its shard for a minute, and so does its pipeline; see patience.go.
 //
 // # Limits
 //

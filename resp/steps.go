@@ -40,6 +40,10 @@ func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Respons
 		s := &steps[i]
 		*s = step{pipe: j.c.pipe, done: done}
 		s.attempt = attempt{lane: s.pipe.lane, req: req, owner: s, client: owner, isRead: !slices.ContainsFunc(req.Ops, wire.IsWrite)}
+		// If an earlier command has waited for the shard in vain, this one fails fast.
+		if s.pipe.timeLeft(s.shards()) > 0 {
+			s.attempt.patience = s.pipe.patienceFor(j.cmd)
+		}
 		s.offer = j.c.server.pool.offer(!s.attempt.isRead)
 		s.start(max(s.offer, owner.Allowance()))
 	}

@@ -163,6 +163,12 @@ func scanMutants() []*mutant {
 			killers: by("./resp", "TestAScanEndsIfEachCursorIsLost"),
 		},
 		{
+			name:    "scan-fails-after-one-timeout",
+			breaks:  "a step of a scan waits for a shard that is unavailable for some seconds",
+			changes: in("resp/patience.go", "time.Now().Add(scanWaitMax)", "time.Now()"),
+			killers: by("./resp", "TestAScanOutlastsAnOutage"),
+		},
+		{
 			name:    "collection-cursor-stays-long",
 			breaks:  "the cursors of collections have 31 bits",
 			changes: in("internal/redis/commands/scan.go", "if c.Level >= protocol.Level8 {", "if c.Level > protocol.Level8 {"),
