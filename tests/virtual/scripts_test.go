@@ -246,6 +246,7 @@ func TestScriptsAskAboutTheServerAsInRedis(t *testing.T) {
 		EVAL "return {redis.call('pubsub', 'channels'), redis.call('pubsub', 'numpat'), redis.call('pubsub', 'numsub')}" 0
 		EVAL "return string.match(redis.call('info', 'server'), 'redis_version:(%d+.%d+)')" 0
 		EVAL "return string.match(redis.call('info'), 'role:(%a+)')" 1 k
+		EVAL "return string.match(redis.call('info', 'everything'), 'role:(%a+)')" 0
 		EVAL "redis.setresp(3) return redis.call('info', 'cluster').verbatim_string.string" 0
 		EVAL "return redis.call('lastsave') > 0 and redis.call('command', 'count') > 200" 0
 		EVAL "return redis.call('command', 'getkeys', 'mset', 'a', 1, 'b', 2)" 0
