@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
@@ -53,16 +54,16 @@ func (c *command) mayCreateKeys() bool {
 	return c.Has("denyoom") || slices.Contains([]string{"rename", "renamenx", "move", "smove"}, c.Name)
 }
 
-// refuseImpossibleKeys fails the job's command if it may create an impossible key, and reports whether it has. In a
-// transaction that cannot be left to the leader, which would refuse the other commands too.
-func (j *job) refuseImpossibleKeys(args [][]byte, keyPositions []int) bool {
-	if !slices.ContainsFunc(args, mayBeImpossible) || !j.cmd.mayCreateKeys() {
-		return false
+// faultOfCreatedKeys returns the error line for a command that may create an impossible key, and otherwise "".
+func (c *command) faultOfCreatedKeys(db int, args [][]byte, keyPositions []int) (fault string) {
+	if !slices.ContainsFunc(args, mayBeImpossible) || !c.mayCreateKeys() {
+		return ""
 	}
-	keys := slices.Concat(j.storedKeys(argsAt(args, keyPositions)), j.cmd.Others(args))
-	i := slices.IndexFunc(keys, isImpossible)
-	if i >= 0 {
-		j.fail(faultOfKey(keys[i]))
+	for _, i := range keyPositions {
+		fault = cmp.Or(fault, faultOfKey(keyname.InDatabase(db, args[i])))
 	}
-	return i >= 0
+	for _, key := range c.Others(args) {
+		fault = cmp.Or(fault, faultOfKey(key))
+	}
+	return fault
 }

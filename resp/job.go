@@ -256,8 +256,12 @@ func runAtLeader(j *job) {
 // sendToLeader adds a command that runs at the leader of its keys. keyPositions locates the keys in args. For
 // wakeup, see pipeline.Part.Wakeup.
 func (j *job) sendToLeader(args [][]byte, keyPositions []int, isRead bool, wakeup string) {
-	if j.exec != nil && j.refuseImpossibleKeys(args, keyPositions) {
-		return
+	if j.exec != nil {
+		// Only this command must fail. The leader would refuse the whole transaction.
+		if fault := j.cmd.faultOfCreatedKeys(j.c.session.database, args, keyPositions); fault != "" {
+			j.fail(fault)
+			return
+		}
 	}
 	if len(keyPositions) > 0 && keyPositions[0] != 1 {
 		j.slot.call.key = args[keyPositions[0]]
