@@ -78,6 +78,11 @@ const (
 	//   - refusals of a restore that say what a group without visible keys still has
 	//   - versions that never repeat after a recovery
 	//   - the warning that a cluster lacks the rights of the one whose keys it has
+	//   - cursors of SCAN that hold their shard, short cursors of collections, and SCAN that takes steps in scripts
+	//   - scripts that are tried as reads
+	//   - sets of integers in ascending order
+	//   - the setting notify-keyspace-events, and notifications of writes
+	//   - virtual etcds that compact themselves, or have another limit on the operations of a transaction
 	Level8 = 8
 )
 
