@@ -136,6 +136,9 @@ func (t *Table) searchNear(numbers []int32, key []byte, gap int) int {
 	return start + t.search(numbers[start:min(start+gap, len(numbers))], key)
 }
 
+// firstItemsMax is the number of items for which a window allocates at first. Each seek of an iterator reads a window.
+const firstItemsMax = 16
+
 // window returns the first items in [lo, hi) as of a commit, and looks at no more than keysMax keys. If there may be
 // more items, the result end is the key to continue from. Otherwise it is nil. The result isReady is that of Scan.
 func (t *Table) window(lo, hi []byte, commit uint64, keysMax int) (items []Item, end []byte, isReady bool) {
@@ -164,6 +167,9 @@ func (t *Table) window(lo, hi []byte, commit uint64, keysMax int) (items []Item,
 			return items, key, true
 		}
 		if e := t.versionAt(number, commit); e != nil {
+			if items == nil {
+				items = make([]Item, 0, min(1+keysMax, firstItemsMax))
+			}
 			items = append(items, Item{Key: key, Value: t.Value(e), Deleted: e.deleted})
 		}
 	}
