@@ -68,16 +68,16 @@ func (c *Call) cursorArg(i int) uint64 {
 
 // ParseCursor parses a cursor like C's strtoul, which accepts an empty string and a sign.
 func ParseCursor(b []byte) (cursor uint64, ok bool) {
-	if len(b) > 0 && (b[0] == '+' || b[0] == '-') {
-		cursor, ok = ParseCursor(b[1:])
-		if b[0] == '-' {
-			cursor = -cursor
-		}
-		return cursor, ok && len(b) > 1 && b[1] >= '0'
-	}
 	if len(b) == 0 {
 		return 0, true
 	}
-	cursor, err := strconv.ParseUint(string(b), 10, 64)
+	digits := b
+	if b[0] == '+' || b[0] == '-' {
+		digits = b[1:]
+	}
+	cursor, err := strconv.ParseUint(string(digits), 10, 64)
+	if b[0] == '-' {
+		cursor = -cursor
+	}
 	return cursor, err == nil
 }

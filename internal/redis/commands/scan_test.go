@@ -1,6 +1,7 @@
 package commands
 
 import (
+	"bytes"
 	"strconv"
 	"strings"
 	"testing"
@@ -56,8 +57,17 @@ func TestInventedCursorsLikeRedis(t *testing.T) {
 		hscan h 12345
 		zscan z 4294967296
 		sscan s -1
+		sscan s +0
+		sscan s -
+		sscan s --1
 		sscan s 18446744073709551615
 		sscan s 18446744073709551616
 		hscan h 1.5e+15
 		hscan absent 77`)
+}
+
+func TestACursorOfManySignsIsInvalid(t *testing.T) {
+	if _, ok := ParseCursor(bytes.Repeat([]byte("-"), 32<<20)); ok {
+		t.Error("the cursor is valid")
+	}
 }
