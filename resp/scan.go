@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
@@ -95,12 +96,15 @@ func runScan(j *job) {
 	}
 	w := newKeyWalk(j, from.Place, covered, o.count)
 	w.Prefix = scan.Prefix
-	w.FinishesShard = isLost
+	w.Surplus = o.count / 2
+	if isLost {
+		w.FirstShardKeys = shardscan.FinishKeys(from.Losses)
+	}
 	w.MayMerge = cursor == 0 && j.mayMerge(scan.Database, scan.Prefix)
-	for hasMore := true; hasMore; {
-		if hasMore, ok = w.advance(); !ok {
-			return
-		}
+	var reserved reservation
+	defer reserved.release(j.c.owner)
+	if !w.fill(&reserved) {
+		return
 	}
 	keys := slices.DeleteFunc(w.Names, func(key []byte) bool { return !o.matches(key) || !j.includesKey(covered.coverage, key) })
 	if keys, ok = j.filterByType(keys, o.kind); !ok {
@@ -148,6 +152,19 @@ func (w *keyWalk) advance() (hasMore, ok bool) {
 		return false, w.j.failed(errBadResponse)
 	}
 	return ok, ok
+}
+
+// fill reads the page, and reserves its memory. It ends the page early if there is no more. A page that has grown after
+// many lost cursors also ends before its client would time out. If fill returns false, the reply is an error.
+func (w *keyWalk) fill(reserved *reservation) bool {
+	deadline := time.Now().Add(w.j.c.server.options.RequestTimeout / 2)
+	for {
+		hasMore, ok := w.advance()
+		isLate := len(w.Names) > max(w.Count, shardscan.FinishKeysMin) && time.Now().After(deadline)
+		if !hasMore || isLate || reserved.fitRequest(w.j.c.owner, w.Bytes) != "" {
+			return ok
+		}
+	}
 }
 
 // filterByType returns the keys whose values have the given type. It queries the shards, because scans do not return

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
 )
 
 // TestScanRepeats asks for each page twice, like a client that has lost a reply. Both replies must have the same keys.
@@ -57,17 +58,23 @@ func pageKeys(reply string) string {
 	return strings.Join(keys, " ")
 }
 
-// TestAScanEndsIfEachCursorIsLost sends each step to a new server, or keeps only 32 bits of its cursor.
+// TestAScanEndsIfEachCursorIsLost sends each step to a new server, or keeps only 32 bits of its cursor. One shard
+// has more keys than the step after a first loss returns.
 func TestAScanEndsIfEachCursorIsLost(t *testing.T) {
-	const shards, keys = 8, 400
+	const shards, untagged, keys = 8, 400, 1000 + shardscan.FinishKeysMin
 	m := newModel(shards, 4)
 	m.level = protocol.Level8
 	t.Cleanup(m.close)
 	connect := func() *rawClient { return dial(t, start(t, m, func(*Options) {}).Addr().String()) }
 	c := connect()
-	for i := range keys {
+	for i := range untagged {
 		c.expect("+OK\r\n", "set", fmt.Sprint("k", i), "v")
 	}
+	mset := []string{"mset"}
+	for i := range keys - untagged {
+		mset = append(mset, fmt.Sprint("k{tag}", i), "v")
+	}
+	c.expect("+OK\r\n", mset...)
 	for name, step := range map[string]func(cursor int64) string{
 		"restarts": func(cursor int64) string { return connect().do("scan", fmt.Sprint(cursor), "count", "5") },
 		"32 bits":  func(cursor int64) string { return c.do("scan", fmt.Sprint(int32(cursor)), "count", "5") },
@@ -79,7 +86,7 @@ func TestAScanEndsIfEachCursorIsLost(t *testing.T) {
 				seen[key] = true
 			}
 			cursor = must[int64](t)(strconv.ParseInt(strings.Fields(page)[2], 10, 64))
-			if pages > keys {
+			if pages > 4*shards {
 				t.Fatalf("%s: the scan does not end", name)
 			}
 		}

@@ -62,7 +62,10 @@ func (c *call) listStep(step keyspace.Step) {
 	from, isLost := table.Find(scan, step.Cursor)
 	w := &shardscan.Walk{
 		Place: from.Place, End: len(m.Shards), Database: db, Prefix: prefix,
-		Count: min(step.Count, shardscan.CountMax), FinishesShard: isLost && p.MayFinishShards(),
+		Count: min(step.Count, shardscan.CountMax), Filter: batches.FilterOf(step),
+	}
+	if isLost && p.MayFinishShards() {
+		w.FirstShardKeys = shardscan.FinishKeysMin
 	}
 	batches.RunWalk(s.options.Send, m, w, func(refusal *flotillav1.Response) {
 		if refusal != nil {

@@ -147,7 +147,7 @@ func scanMutants() []*mutant {
 		{
 			name:    "walk-passes-an-unscanned-shard",
 			breaks:  "a page of SCAN ends before the first shard that no response covers",
-			changes: in("internal/keys/shardscan/walk.go", "if page == nil || !w.take(page, keysMax) {", "if !w.take(&flotillav1.Result{Pairs: page.GetPairs(), Next: page.GetNext()}, keysMax) {"),
+			changes: in("internal/keys/shardscan/walk.go", "page == nil || !w.take(page, keysMax)", "!w.take(&flotillav1.Result{Pairs: page.GetPairs(), Next: page.GetNext()}, keysMax)"),
 			killers: by("./internal/keys/shardscan", "TestAWalkFindsEachKeyOnce"),
 		},
 		{
@@ -159,7 +159,7 @@ func scanMutants() []*mutant {
 		{
 			name:    "lost-cursor-finishes-no-shard",
 			breaks:  "a scan of small shards ends even if each cursor is lost",
-			changes: in("resp/scan.go", "w.FinishesShard = isLost", "_ = isLost"),
+			changes: in("resp/scan.go", "if isLost {", "if isLost && false {"),
 			killers: by("./resp", "TestAScanEndsIfEachCursorIsLost"),
 		},
 		{
@@ -167,6 +167,12 @@ func scanMutants() []*mutant {
 			breaks:  "a step of a scan waits for a shard that is unavailable for some seconds",
 			changes: in("resp/patience.go", "time.Now().Add(scanWaitMax)", "time.Now()"),
 			killers: by("./resp", "TestAScanOutlastsAnOutage"),
+		},
+		{
+			name:    "hidden-key-moves-a-cursor",
+			breaks:  "the cursor that a script gets does not depend on unreadable keys",
+			changes: in("shardkv/batch_list.go", "Filter: batches.FilterOf(step),", ""),
+			killers: by(virtual, "TestTheStepsOfAScriptTellNothingAboutHiddenKeys"),
 		},
 		{
 			name:    "collection-cursor-stays-long",

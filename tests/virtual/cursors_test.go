@@ -107,6 +107,56 @@ func TestAScanOutlivesItsNode(t *testing.T) {
 	})
 }
 
+// steppingCursor is at the beginning of a scan, and makes a script take steps.
+const steppingCursor = "992"
+
+// A script is first tried as a read, so it takes the steps before its first write twice.
+func TestAScriptThatRunsTwiceKeepsItsCursor(t *testing.T) {
+	runScenario(t, fault{}, "k", func(s *scenario) {
+		const keys = 300
+		putNumbered(s.t, s.Cluster, "token{tag}%d", keys, nil)
+		c, r := s.dial(0), newScanRecord(s.t)
+		for r.cursor = steppingCursor; !r.hasEnded(); {
+			// The comment makes each script new, so that each is tried.
+			script := fmt.Sprintf(`
+				local first = redis.call('SCAN', ARGV[1], 'MATCH', 'token*', 'COUNT', 20)
+				if first[1] == '0' then return first end
+				local second = redis.call('SCAN', first[1], 'MATCH', 'token*', 'COUNT', 20)
+				for _, key in ipairs(first[2]) do table.insert(second[2], key) end
+				redis.call('INCR', 'calls')
+				return second -- %d`, r.pages)
+			r.add(c.do("EVAL", strconv.Quote(script), 0, r.cursor))
+		}
+		r.expect(keys, 0)
+	})
+}
+
+// A user who could tell whether hidden keys have a prefix could find their names, letter by letter.
+func TestTheStepsOfAScriptTellNothingAboutHiddenKeys(t *testing.T) {
+	runScenario(t, fault{}, "k", func(s *scenario) {
+		const keys = 100
+		putNumbered(s.t, s.Cluster, "secret%d", keys, nil)
+		putNumbered(s.t, s.Cluster, "token%d", keys, nil)
+		c := s.dial(0)
+		s.mustDo(c, "ACL SETUSER app on >password +@all ~token*")
+		s.mustDo(c, "AUTH app password")
+		scan := func(pattern string) *scanRecord {
+			r := newScanRecord(s.t)
+			for r.cursor = steppingCursor; !r.hasEnded(); {
+				r.add(c.do("EVAL", strconv.Quote(`return redis.call('SCAN', ARGV[1], 'MATCH', ARGV[2], 'COUNT', 5)`), 0, r.cursor, pattern))
+			}
+			return r
+		}
+		if hidden, absent := scan("se*"), scan("so*"); hidden.pages != absent.pages {
+			s.t.Errorf("a prefix of hidden keys takes %d steps, and one without keys %d", hidden.pages, absent.pages)
+		}
+		all := scan("*")
+		if all.expect(keys, 0); all.pages < keys/5 {
+			s.t.Errorf("the scan has taken only %d steps", all.pages)
+		}
+	})
+}
+
 // expireStep is one step of a script that gives old keys an expiry. It takes ARGV[2] KiB of memory for each key.
 const expireStep = `
 	local page = redis.call('SCAN', tostring(tonumber(ARGV[1])), 'MATCH', 'token*', 'COUNT', ARGV[3])
@@ -136,9 +186,10 @@ func TestScanInAScriptTakesStepsOnlyIfItMust(t *testing.T) {
 		// With all keys, this script needs more memory than it may have. The cursor passes through all kinds of SCAN.
 		r := newScanRecord(s.t)
 		for !r.hasEnded() {
-			c, got := conns[r.pages%len(conns)], 0
+			c, got, keysMax := conns[r.pages%len(conns)], 0, count
 			switch r.pages % 8 {
 			case 3:
+				keysMax += count / 2
 				got = r.add(c.do("SCAN", r.cursor, "MATCH", "token*", "COUNT", count))
 			case 2:
 				s.mustDo(c, "MULTI")
@@ -147,8 +198,8 @@ func TestScanInAScriptTakesStepsOnlyIfItMust(t *testing.T) {
 			default:
 				got = r.add(eval(c, r.cursor, 512))
 			}
-			if got > count {
-				s.t.Fatalf("page %d has %d keys, want at most %d", r.pages, got, count)
+			if got > keysMax {
+				s.t.Fatalf("page %d has %d keys, want at most %d", r.pages, got, keysMax)
 			}
 		}
 		r.expect(keys, 0)

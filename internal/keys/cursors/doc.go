@@ -14,10 +14,12 @@
 //	5                 script  1 if a script or a transaction has issued the cursor
 //	6 to 9            mark    all 1
 //	log2(shards)      shard   where the scan continues if the cursor is lost
+//	2                 losses  how often that has happened in this shard, up to 3
 //	the rest          serial  tells the node's cursors apart
 //
 // At the beginning of a shard, the serial is 0 and nothing is remembered. The field node then says about how many shards
-// fill a page. The shard is in the lowest 32 bits, so a cursor that a program has cut to that size is merely lost.
+// fill a page. The shard and the losses are in the lowest 32 bits, so a cursor that a program has cut to that size is
+// merely lost.
 //
 // Below level 8, a cursor is opaque: the lowest 10 bits of the node's ID, and then a serial. Release 0.7.0 has the same
 // format with 53 bits. If such a cursor is lost, the scan starts over. The mark tells the formats apart, because node IDs

@@ -18,7 +18,7 @@ const (
 
 // entry is a remembered position.
 type entry struct {
-	// key identifies the entry, and previousKey that of the scan's previous step.
+	// key identifies the entry, and previousKey the one that is forgotten once this one is used. That may be 0.
 	key, previousKey uint64
 	Position
 	shards int

@@ -14,8 +14,10 @@ const (
 	scriptBit  = 1 << 5
 	mark       = 0b1111 << 6
 	// lowBits is the size of node, script and mark together, and that of an opaque cursor's node.
-	lowBits = 10
-	lowMask = 1<<lowBits - 1
+	lowBits   = 10
+	lowMask   = 1<<lowBits - 1
+	lossBits  = 2
+	lossesMax = 1<<lossBits - 1
 	// opaqueBits is the size of the cursors of release 0.7.0.
 	opaqueBits = 53
 )
@@ -26,6 +28,7 @@ type number struct {
 	node         uint64
 	isFromScript bool
 	shard        int
+	losses       int
 	serial       uint64
 }
 
@@ -33,7 +36,8 @@ type number struct {
 func shardBits(shards int) int { return bits.Len(uint(shards - 1)) }
 
 func (n number) encode(shards int) uint64 {
-	cursor := (n.serial<<shardBits(shards)|uint64(n.shard))<<lowBits | mark | n.node&nodeMask
+	high := n.serial<<lossBits | uint64(min(n.losses, lossesMax))
+	cursor := (high<<shardBits(shards)|uint64(n.shard))<<lowBits | mark | n.node&nodeMask
 	if n.isFromScript {
 		cursor |= scriptBit
 	}
@@ -51,13 +55,16 @@ func decode(cursor uint64, shards int) (_ number, ok bool) {
 		node:         cursor & nodeMask,
 		isFromScript: cursor&scriptBit != 0,
 		shard:        int(high & (1<<shardBits(shards) - 1)),
-		serial:       high >> shardBits(shards),
+		losses:       int(high >> shardBits(shards) & lossesMax),
+		serial:       high >> shardBits(shards) >> lossBits,
 	}
 	return n, cursor&mark == mark && cursor < 1<<cursorBits && n.shard < shards
 }
 
-// encodePageShards rounds a number of shards down to a power of the square root of 2, which fits into the field node.
-func encodePageShards(shards int) uint64 { return uint64(min(bits.Len(uint(shards*shards)), nodeMask)) }
+// encodePageShards rounds a number of shards to a power of the square root of 2, which fits into the field node.
+func encodePageShards(shards int) uint64 {
+	return uint64(min(bits.Len(uint(shards*shards*3/2)), nodeMask))
+}
 
 func decodePageShards(field uint64) int {
 	return int(math.Round(math.Sqrt(float64(uint64(1) << field / 2))))

@@ -111,9 +111,13 @@ func (t *Table) Issue(s Scan, previous uint64, p Position) uint64 {
 		return number{node: encodePageShards(p.PageShards), isFromScript: s.IsInScript, shard: p.Shard}.encode(s.Shards)
 	}
 	p.Start = bytes.Clone(p.Start) // It may be a part of a large response.
-	e := &entry{Position: p, shards: s.Shards, previousKey: previous}
-	if _, ok := s.decode(previous); ok {
+	e := &entry{Position: p, shards: s.Shards}
+	switch _, ok := s.decode(previous); {
+	case s.IsInScript: // A script may take several steps, and then run again from its first cursor.
+	case ok:
 		e.previousKey = s.keyOf(previous)
+	default:
+		e.previousKey = previous
 	}
 	self := t.peers.Self()
 	var cursor uint64
@@ -122,7 +126,7 @@ func (t *Table) Issue(s Scan, previous uint64, p Position) uint64 {
 			cursor = encodeOpaque(self, serial)
 			return cursor
 		}
-		n := number{node: uint64(self), isFromScript: s.IsInScript, shard: p.Shard, serial: serial}
+		n := number{node: uint64(self), isFromScript: s.IsInScript, shard: p.Shard, losses: p.Losses, serial: serial}
 		if p.Share != nil {
 			n.shard = 0
 		}
@@ -138,6 +142,19 @@ func (t *Table) Issue(s Scan, previous uint64, p Position) uint64 {
 // Find returns the position of a cursor. If the cursor is lost, the position is an earlier one. Find may wait a second
 // for another node.
 func (t *Table) Find(s Scan, cursor uint64) (p Position, isLost bool) {
+	p, isLost = t.locate(s, cursor)
+	p.Losses = 0
+	if n, ok := s.decode(cursor); ok && n.shard == p.Shard {
+		p.Losses = n.losses
+	}
+	if isLost {
+		p.Losses++
+	}
+	return p, isLost
+}
+
+// locate is like Find, but does not count the losses.
+func (t *Table) locate(s Scan, cursor uint64) (p Position, isLost bool) {
 	n, ok := s.decode(cursor)
 	switch {
 	case cursor == 0:

@@ -108,7 +108,7 @@ func TestACursorKeepsTheSizeOfItsPages(t *testing.T) {
 	for shards := range 1 << 15 {
 		p := at(9, "")
 		p.PageShards = shards
-		if got, _ := table.Find(s, table.Issue(s, 0, p)); got.Shard != 9 || got.PageShards > shards || 3*got.PageShards < 2*shards {
+		if got, _ := table.Find(s, table.Issue(s, 0, p)); got.Shard != 9 || 4*got.PageShards > 5*shards || 5*got.PageShards < 4*shards {
 			t.Fatalf("pages of %d shards become %+v", shards, got)
 		}
 	}

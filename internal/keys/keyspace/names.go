@@ -19,6 +19,8 @@ type Step struct {
 	Prefix string
 	Cursor uint64
 	Count  int
+	// Guard is nil if all keys are shown. The cursor must not depend on other keys, or it would give their names away.
+	Guard Guard
 }
 
 // NamePage is the result of a Step.
@@ -45,7 +47,7 @@ func ScanKeys(s *Space, prefix []byte, cursor uint64, count int, matches func(na
 		return s.Keys(prefix, matches), 0
 	}
 	prefix = keyname.InDatabase(s.db, prefix)
-	step := Step{Prefix: string(prefix), Cursor: cursor, Count: count}
+	step := Step{Prefix: string(prefix), Cursor: cursor, Count: count, Guard: s.guard}
 	page, known := pager.Page(step)
 	if !known {
 		s.unlistedPrefix = append([]byte{}, prefix...)

@@ -67,15 +67,6 @@ func CutGroup(m *shardmap.Map, shards []uint32) (run, rest []uint32, merges bool
 	return run, rest, m.Level >= protocol.Level6 && len(run) >= mergedShardsMin
 }
 
-// BeginsGroupRun reports whether a run begins at position i, if CutGroup is applied repeatedly to all shards.
-func BeginsGroupRun(m *shardmap.Map, shards []uint32, i int) bool {
-	first := i
-	for first > 0 && m.Shards[shards[first-1]].Group == m.Shards[shards[i]].Group {
-		first--
-	}
-	return (i-first)%mergedShardsMax == 0
-}
-
 // SplitByGroup returns the runs for which CutGroup allows a merged page, and all other shards.
 func SplitByGroup(m *shardmap.Map, shards []uint32) (mergedRuns [][]uint32, others []uint32) {
 	for len(shards) > 0 {

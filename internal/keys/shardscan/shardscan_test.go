@@ -71,12 +71,6 @@ func TestOnlyLargeGroupsMerge(t *testing.T) {
 			m.Shards[i].Group = 3
 		}
 	}
-	m.Level = protocol.Level6
-	for i, want := range map[int]bool{0: true, 1: false, 1024: false, 1025: true, 1118: true, 1119: false} {
-		if got := BeginsGroupRun(m, SortByGroup(m, 0, len(m.Shards)), i); got != want {
-			t.Errorf("a run begins at %d: %v, want %v", i, got, want)
-		}
-	}
 	for level, want := range map[uint32]string{protocol.Level5: "[] 1125", protocol.Level6: "[1025 93] 7"} {
 		m.Level = level
 		runs, others := SplitByGroup(m, SortByGroup(m, 0, len(m.Shards)))

@@ -12,9 +12,13 @@ import (
 const (
 	// CountMax caps Walk.Count.
 	CountMax = 10 << 10
-	// FinishKeysMax is how many keys a walk may return to finish its first shard. Scripts pass whole pages to Lua's unpack,
-	// which takes 8,000 values.
-	FinishKeysMax = 4 << 10
+	// FinishKeysMin is the result of FinishKeys for the first loss. Scripts pass whole pages to Lua's unpack, which takes
+	// 8,000 values.
+	FinishKeysMin = 4 << 10
+	// walkBytesMax is the size of the names after which a page ends.
+	walkBytesMax = 32 << 20
+	// nameOverheadBytes is the memory that a name takes besides its bytes.
+	nameOverheadBytes = 32
 	// walkRequestsMax is the number of requests after which a page ends, even if it is empty.
 	walkRequestsMax = 1 << 10
 	// walkRequestsAtOnce limits the requests in flight.
@@ -37,7 +41,13 @@ type Place struct {
 	Start []byte
 	// PageShards estimates how many shards fill the next page, or is 0. It only saves requests.
 	PageShards int
+	// Losses counts how often a lost cursor has sent the scan back to the beginning of this shard.
+	Losses int
 }
+
+// FinishKeys returns how many names of a shard the step after a lost cursor may return. That grows eightfold with each
+// loss, so a scan gets past a large shard even if all its cursors are lost.
+func FinishKeys(losses int) int { return FinishKeysMin << (3 * max(losses-1, 0)) }
 
 // Filter hides keys from a walk. Hidden keys do not count.
 type Filter interface {
@@ -48,7 +58,7 @@ type Filter interface {
 }
 
 // Walk reads one page of SCAN. It does no I/O: the caller sends what Requests returns and passes the responses to Add,
-// until there are no more requests.
+// until there are no more requests. It may also stop after any call of Add, and gets a shorter page.
 //
 // Neighbouring shards usually belong to different groups. So a walk reads a window of shards with a few requests for each
 // group, and then takes the results in order. It sizes each window by the keys that the previous one has had.
@@ -61,8 +71,10 @@ type Walk struct {
 	Prefix   []byte
 	// Count limits the names of the page. It must be positive.
 	Count int
-	// FinishesShard lets the page have up to FinishKeysMax names of its first shard, whatever Count is.
-	FinishesShard bool
+	// Surplus is how many names the page may have beyond Count, to keep whole shards that it has read anyway.
+	Surplus int
+	// FirstShardKeys lets the page have up to that many names of its first shard, whatever Count is.
+	FirstShardKeys int
 	// MayMerge makes the walk begin by asking each group for one merged page.
 	MayMerge bool
 	// Filter may be nil.
@@ -70,6 +82,8 @@ type Walk struct {
 
 	// Names is the page, without database prefixes.
 	Names [][]byte
+	// Bytes estimates the memory of Names.
+	Bytes int
 
 	window window
 	// width is the number of shards in the next window, or 0 if nothing is known about their keys.
@@ -86,7 +100,8 @@ type window struct {
 	pages []*flotillav1.Result
 	// unsent and sent are the runs without a request, and those whose responses are due.
 	unsent, sent [][]uint32
-	keyCount     int
+	// keyCount and bytes measure the pages.
+	keyCount, bytes int
 	// merges is true if the window asks for merged pages. It then covers the rest of the scan.
 	merges   bool
 	sharding shardmap.Sharding
@@ -122,19 +137,14 @@ func (w *Walk) Requests(m *shardmap.Map) []*flotillav1.Request {
 }
 
 // keysMax returns the number of names that the page may have.
-func (w *Walk) keysMax() int {
-	if w.FinishesShard {
-		return max(w.Count, FinishKeysMax)
-	}
-	return w.Count
-}
+func (w *Walk) keysMax() int { return max(w.Count, w.FirstShardKeys) }
 
 func (w *Walk) room() int { return w.keysMax() - len(w.Names) }
 
 func (w *Walk) openWindow(m *shardmap.Map) {
 	width := w.width
 	switch {
-	case w.Start != nil || w.FinishesShard:
+	case w.Start != nil || w.FirstShardKeys > 0:
 		width = 1
 	case w.MayMerge && w.requestCount == 0 && w.openMergedWindow(m):
 		return
@@ -171,15 +181,26 @@ func inWalkOrder(runs [][]uint32) [][]uint32 {
 func (w *Walk) asksToMerge(run []uint32) bool { return w.window.merges && len(run) >= mergedShardsMin }
 
 func (w *Walk) request(run []uint32) *flotillav1.Request {
-	scan := &flotillav1.Scan{Prefix: keyname.InDatabase(w.Database, w.Prefix), Limit: uint32(w.room()), KeysOnly: true}
+	// A page over small shards sends a request to each group, so its parts are allocated together.
+	q := new(struct {
+		request flotillav1.Request
+		ops     [1]*flotillav1.Op
+		op      flotillav1.Op
+		choice  flotillav1.Op_Scan
+		scan    flotillav1.Scan
+	})
+	q.scan = flotillav1.Scan{Prefix: keyname.InDatabase(w.Database, w.Prefix), Limit: uint32(w.room()), KeysOnly: true}
 	if w.Start != nil {
-		scan.Start = keyname.InDatabase(w.Database, w.Start)
+		q.scan.Start = keyname.InDatabase(w.Database, w.Start)
 	}
-	request := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: scan}}}}
+	q.choice.Scan = &q.scan
+	q.op.Op = &q.choice
+	q.ops[0] = &q.op
+	q.request.Ops = q.ops[:]
 	if w.asksToMerge(run) {
-		return AddMergedRun(request, run, flotillav1.FurtherShards_MERGE_IF_ALL_FIT, max(w.room(), len(run)/shardsPerSurplusKey))
+		return AddMergedRun(&q.request, run, flotillav1.FurtherShards_MERGE_IF_ALL_FIT, max(w.room(), len(run)/shardsPerSurplusKey))
 	}
-	return AddRun(request, run, w.room())
+	return AddRun(&q.request, run, w.room())
 }
 
 // Add takes the responses to the last requests, in the same order.
@@ -193,11 +214,11 @@ func (w *Walk) Add(responses []*flotillav1.Response) error {
 		isDeclined = isDeclined || (w.asksToMerge(win.sent[i]) && !r.FurtherMerged)
 	}
 	keysMax := w.keysMax()
-	surplusMax := keysMax
+	surplusMax := max(keysMax, w.Count+w.Surplus)
 	if win.merges {
-		surplusMax = max(keysMax, len(win.pages)/shardsPerSurplusKey)
+		surplusMax = max(surplusMax, len(win.pages)/shardsPerSurplusKey)
 	}
-	fits := len(w.Names)+win.keyCount <= surplusMax
+	fits := len(w.Names)+win.keyCount <= surplusMax && w.Bytes+win.bytes < walkBytesMax
 	if fits && !isDeclined && len(win.unsent) > 0 && w.requestCount < walkRequestsMax {
 		return nil
 	}
@@ -220,6 +241,7 @@ func (win *window) add(firstShard int, run []uint32, r *flotillav1.Response) err
 	}
 	for _, page := range pages {
 		win.keyCount += len(page.GetPairs())
+		win.bytes += page.SizeVT()
 		if !r.FurtherMerged {
 			win.pages[int(run[page.Index])-firstShard] = page.Result
 			continue
@@ -245,17 +267,20 @@ func (win *window) isComplete() bool {
 
 // closeWindow takes the pages of the window in order, up to the first shard that is incomplete. It drops the rest.
 func (w *Walk) closeWindow(keysMax int) {
-	pages := w.window.pages
+	pages, keyCount := w.window.pages, w.window.keyCount
 	w.window = window{}
 	before := w.Place
 	namesBefore := len(w.Names)
+	w.Names = slices.Grow(w.Names, min(keyCount, w.room()))
 	for _, page := range pages {
-		if page == nil || !w.take(page, keysMax) {
+		if page == nil || !w.take(page, keysMax) || w.Bytes >= walkBytesMax {
 			break
 		}
 	}
 	shardsDone := w.Shard - before.Shard
-	w.FinishesShard = w.FinishesShard && shardsDone == 0
+	if shardsDone > 0 {
+		w.FirstShardKeys, w.Losses = 0, 0
+	}
 	w.PageShards = 0
 	if w.origin.Start == nil {
 		w.PageShards = min((w.Shard-w.origin.Shard)*w.Count/max(len(w.Names), 1), w.End)
@@ -264,7 +289,7 @@ func (w *Walk) closeWindow(keysMax int) {
 	// read only that one.
 	isFirstPage := w.origin.Shard == 0 && w.origin.Start == nil
 	isFullEnough := !isFirstPage && w.Start == nil && 2*len(w.Names) >= w.Count
-	w.isFull = w.isFull || w.room() <= 0 || isFullEnough
+	w.isFull = w.isFull || w.room() <= 0 || isFullEnough || w.Bytes >= walkBytesMax
 	switch found := len(w.Names) - namesBefore; {
 	case before.Start != nil: // The end of a shard says nothing about the size of others.
 	case shardsDone < len(pages):
@@ -278,17 +303,20 @@ func (w *Walk) closeWindow(keysMax int) {
 
 // take adds a page of the current shard, and reports whether that shard is finished.
 func (w *Walk) take(page *flotillav1.Result, keysMax int) (isFinished bool) {
-	names, next := w.visible(page)
-	room := keysMax - len(w.Names)
-	if len(names) > room {
-		names, next = names[:room], names[room]
+	before := len(w.Names)
+	names, next := w.appendVisible(w.Names, page)
+	if len(names) > keysMax {
+		names, next = names[:keysMax], names[keysMax]
 	}
-	if overflows := next != nil && len(names) == room; overflows && w.Start == nil && 2*len(w.Names) >= keysMax {
+	if overflows := next != nil && len(names) == keysMax; overflows && w.Start == nil && 2*before >= keysMax {
 		// A page that is half full rather ends between two shards, where its cursor is small and needs no memory.
 		w.isFull = true
 		return false
 	}
-	w.Names = append(w.Names, names...)
+	for _, name := range names[before:] {
+		w.Bytes += len(name) + nameOverheadBytes
+	}
+	w.Names = names
 	w.Start = next
 	if next == nil {
 		w.Shard++
@@ -296,8 +324,8 @@ func (w *Walk) take(page *flotillav1.Result, keysMax int) (isFinished bool) {
 	return next == nil
 }
 
-// visible returns the names of a page that the filter shows, and the name at which the shard continues, or nil.
-func (w *Walk) visible(page *flotillav1.Result) (names [][]byte, next []byte) {
+// appendVisible appends the names of a page that the filter shows. next is the name at which the shard continues, or nil.
+func (w *Walk) appendVisible(names [][]byte, page *flotillav1.Result) (_ [][]byte, next []byte) {
 	for _, pair := range page.Pairs {
 		if _, name := keyname.Split(pair.GetKey()); w.Filter == nil || w.Filter.Shows(name) {
 			names = append(names, name)

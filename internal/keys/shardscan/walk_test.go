@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -133,12 +134,13 @@ func TestAWalkFindsEachKeyOnce(t *testing.T) {
 			filter = withoutSevens{}
 			keys = slices.DeleteFunc(keys, func(key string) bool { return !filter.Shows([]byte(key)) })
 		}
+		surplus := rng.IntN(2) * count / 2
 		var got []string
 		for place, pages := (Place{}), 0; place.Shard < shards; pages++ {
 			mayMerge := pages == 0 && seed%3 == 1
-			w := c.page(t, Walk{Place: place, Count: count, MayMerge: mayMerge, Filter: filter})
-			if hasSurplus := len(w.Names) > count; (hasSurplus && !(mayMerge && w.IsAtEnd())) || pages > len(keys)+shards {
-				t.Fatalf("seed %d: page %d has %d keys, want at most %d", seed, pages, len(w.Names), count)
+			w := c.page(t, Walk{Place: place, Count: count, Surplus: surplus, MayMerge: mayMerge, Filter: filter})
+			if hasSurplus := len(w.Names) > count+surplus; (hasSurplus && !(mayMerge && w.IsAtEnd())) || pages > len(keys)+shards {
+				t.Fatalf("seed %d: page %d has %d keys, want at most %d", seed, pages, len(w.Names), count+surplus)
 			}
 			for _, name := range w.Names {
 				got = append(got, string(name))
@@ -190,10 +192,18 @@ func TestPagesEndBetweenSmallShards(t *testing.T) {
 }
 
 func TestAWalkFinishesItsFirstShard(t *testing.T) {
-	for keys, want := range map[int]int{FinishKeysMax: 1, FinishKeysMax + 1: 0} {
+	for keys, want := range map[int]int{FinishKeysMin: 1, FinishKeysMin + 1: 0} {
 		c := newFakeCluster(1, 1, numbered("k%d", keys))
-		if w := c.page(t, Walk{Count: 10, FinishesShard: true}); w.Shard != want || len(w.Names) != FinishKeysMax {
+		if w := c.page(t, Walk{Count: 10, FirstShardKeys: FinishKeys(1)}); w.Shard != want || len(w.Names) != FinishKeysMin {
 			t.Errorf("a page with %d of %d keys ends in shard %d, want %d", len(w.Names), keys, w.Shard, want)
 		}
+	}
+}
+
+func TestAPageOfLongNamesEndsEarly(t *testing.T) {
+	const nameBytes = 32 << 10
+	c := newFakeCluster(512, 200, numbered("%d"+strings.Repeat("x", nameBytes), 2*walkBytesMax/nameBytes))
+	if w := c.page(t, Walk{Count: CountMax}); w.Bytes < walkBytesMax || w.Bytes > walkBytesMax+walkBytesMax/8 {
+		t.Errorf("the page has %d bytes, want about %d", w.Bytes, walkBytesMax)
 	}
 }

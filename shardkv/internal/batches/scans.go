@@ -5,7 +5,10 @@ import (
 	"sync"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/cursors"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
@@ -28,7 +31,7 @@ type pageSize uint8
 
 const (
 	allAtOnce pageSize = iota
-	// byCount returns up to COUNT keys, and more after a lost cursor; see shardscan.Walk.FinishesShard.
+	// byCount returns up to COUNT keys, and more after a lost cursor; see shardscan.Walk.FirstShardKeys.
 	byCount
 	// strictlyByCount never exceeds COUNT.
 	strictlyByCount
@@ -39,20 +42,58 @@ type scans struct {
 	size pageSize
 	// pages holds the steps that were listed. They outlast conflicts, because a scan may miss new keys, and the program
 	// checks that each key still exists.
-	pages map[keyspace.Step]keyspace.NamePage
+	pages map[stepKey]keyspace.NamePage
 	// exceedsCount is true if a SCAN has got more keys than its COUNT at the current size.
 	exceedsCount bool
 	// ownKeys is the length of Program.Keys before the first SCAN.
 	ownKeys int
 }
 
+// stepKey identifies a step in all runs of a program. Each run has a guard of its own, so the user takes its place.
+type stepKey struct {
+	step keyspace.Step
+	user string
+}
+
+func keyOf(step keyspace.Step) (key stepKey) {
+	if checker, ok := step.Guard.(*access.Checker); ok {
+		key.user = checker.User.Name
+	}
+	key.step = step
+	key.step.Guard = nil
+	return key
+}
+
+// FilterOf returns the filter that hides what the user of a step may not read, or nil.
+func FilterOf(step keyspace.Step) shardscan.Filter {
+	checker, ok := step.Guard.(*access.Checker)
+	if !ok {
+		return nil
+	}
+	db, _ := keyname.Split([]byte(step.Prefix))
+	return readableKeys{checker.User, db}
+}
+
+// readableKeys implements shardscan.Filter.
+type readableKeys struct {
+	user *access.User
+	db   int
+}
+
+func (k readableKeys) Shows(name []byte) bool { return k.user.May(catalog.Read, k.db, name) }
+
+func (k readableKeys) Skip(name []byte) []byte {
+	next, _ := k.user.NextReadable(k.db, name)
+	return next
+}
+
 // page returns the keys for a step, if they were listed. level is the feature level of the group.
 func (p *Program) page(step keyspace.Step, level uint32) (page keyspace.NamePage, known bool) {
 	if p.scans == nil && level >= protocol.Level8 {
-		p.scans = &scans{pages: make(map[keyspace.Step]keyspace.NamePage), ownKeys: len(p.Keys)}
+		p.scans = &scans{pages: make(map[stepKey]keyspace.NamePage), ownKeys: len(p.Keys)}
 	}
 	if p.TakesStep(step) {
-		page, known = p.scans.pages[step]
+		page, known = p.scans.pages[keyOf(step)]
 	} else {
 		page.Names, known = p.Listings[step.Prefix]
 		page.IsFirst = true
@@ -75,7 +116,9 @@ func (p *Program) MayFinishShards() bool { return p.scans.size != strictlyByCoun
 func (p *Program) HasRoomForStep() bool { return len(p.scans.pages) < StepsMax }
 
 // SetPage records the page of a step for the program's next runs.
-func (p *Program) SetPage(step keyspace.Step, page keyspace.NamePage) { p.scans.pages[step] = page }
+func (p *Program) SetPage(step keyspace.Step, page keyspace.NamePage) {
+	p.scans.pages[keyOf(step)] = page
+}
 
 // TakeSteps makes the program's SCANs take steps, because a listing is too large. It returns false if the feature level
 // does not allow that.

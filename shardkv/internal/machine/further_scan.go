@@ -3,10 +3,14 @@ package machine
 import (
 	"bytes"
 	"cmp"
+	"slices"
 
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
+
+// pairsGrowthMin is the number of pairs for which a MultiShardScan allocates at once.
+const pairsGrowthMin = 32
 
 // MultiShardScan scans one span in several shards, in ascending order. It uses one iterator for all of them, so an empty
 // shard costs only a key comparison. The size limits of one page apply, roughly, to all results together.
@@ -27,6 +31,8 @@ type MultiShardScan struct {
 	resultBytes        int
 	// seekKey is a reusable buffer for seek keys.
 	seekKey []byte
+	// spare is the unused end of the last page's pairs. The next page begins there, so small shards share allocations.
+	spare []Pair
 }
 
 // NewMultiShardScan begins a scan in the shards from firstShard to lastShard, inclusive. keysMax limits the total number
@@ -63,6 +69,7 @@ func (f *MultiShardScan) Scan(shardCopy Copy) (Result, error) {
 		return f.scanBackwards()
 	}
 	p := page{view: &f.view, span: f.span, limit: f.pageKeys}
+	p.Pairs = f.spare
 	for _, nameRange := range f.ranges {
 		f.seekKey = AppendValueKey(f.seekKey[:0], shardCopy.Shard, shardCopy.Incarnation, nameRange.lo)
 		isBehind := f.hasSought && f.iter.Valid() && bytes.Compare(f.iter.Key(), f.seekKey) < 0
@@ -78,6 +85,9 @@ func (f *MultiShardScan) Scan(shardCopy Copy) (Result, error) {
 			if nameRange.hi != nil && bytes.Compare(name, nameRange.hi) >= 0 {
 				break
 			}
+			if len(p.Pairs) == cap(p.Pairs) && !f.span.CountOnly {
+				p.Pairs = slices.Grow(p.Pairs, pairsGrowthMin)
+			}
 			if err := p.add(name, f.iter.Value()); err != nil {
 				return Result{}, err
 			}
@@ -85,6 +95,10 @@ func (f *MultiShardScan) Scan(shardCopy Copy) (Result, error) {
 		if err := f.iter.Error(); err != nil {
 			return Result{}, err
 		}
+	}
+	f.spare = p.Pairs[len(p.Pairs):]
+	if p.Pairs = slices.Clip(p.Pairs); len(p.Pairs) == 0 {
+		p.Pairs = nil
 	}
 	f.view.bytesRead += p.bytesRead
 	f.notePage(&p.Result, p.bytes+len(p.Next), p.earliestExpiry)

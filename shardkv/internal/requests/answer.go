@@ -1,6 +1,8 @@
 package requests
 
 import (
+	"slices"
+
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
@@ -61,6 +63,7 @@ func encodeResult(r *machine.Result, w *flotillav1.Result) {
 	w.ExpireAtMs = r.Expires
 	w.Count = r.Count
 	w.Next = r.Next
+	w.Pairs = slices.Grow(w.Pairs, len(r.Pairs))
 	for _, p := range r.Pairs {
 		w.Pairs = append(w.Pairs, &flotillav1.KeyValue{Key: p.Key, Value: p.Value, Version: p.Version, ExpireAtMs: p.Expires, Type: uint32(p.Type)})
 	}

@@ -66,12 +66,14 @@ func MergeOf(q *flotillav1.Request) flotillav1.FurtherShards_Merge {
 
 // EncodeFurtherResult returns the result of a further shard as a part of a response.
 func EncodeFurtherResult(shard uint32, result *machine.Result) *flotillav1.TxnAnswer {
-	// Allocate the part and its result together.
+	// Allocate the part and its result together, with room for the keys of a small shard.
 	memory := new(struct {
 		part    flotillav1.TxnAnswer
 		results [1]*flotillav1.Result
 		result  flotillav1.Result
+		pairs   [8]*flotillav1.KeyValue
 	})
+	memory.result.Pairs = memory.pairs[:0]
 	encodeResult(result, &memory.result)
 	memory.results[0] = &memory.result
 	memory.part.Shard = uint64(shard)
