@@ -169,6 +169,12 @@ func scanMutants() []*mutant {
 			killers: by("./resp", "TestAScanOutlastsAnOutage"),
 		},
 		{
+			name:    "cursor-forgets-its-losses",
+			breaks:  "a scan gets past a large shard even if each cursor is lost",
+			changes: in("internal/keys/cursors/table.go", "losses: p.Losses, ", ""),
+			killers: by("./resp", "TestAScanEndsIfEachCursorIsLost"),
+		},
+		{
 			name:    "hidden-key-moves-a-cursor",
 			breaks:  "the cursor that a script gets does not depend on unreadable keys",
 			changes: in("shardkv/batch_list.go", "Filter: batches.FilterOf(step),", ""),
