@@ -136,7 +136,11 @@ func (p *Program) ShrinkScans() bool {
 	if s == nil || !s.exceedsCount || s.size == strictlyByCount {
 		return false
 	}
-	s.size++
+	if s.size == allAtOnce {
+		s.size = byCount
+	} else {
+		s.size = strictlyByCount
+	}
 	s.exceedsCount = false
 	clear(s.pages)
 	p.Listings = nil
