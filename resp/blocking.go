@@ -67,7 +67,7 @@ func (j *job) block(w *waiter, timeout time.Duration) reply.Reply {
 	}
 	j.c.pipe.endGrants()
 	var stop func()
-	w.disconnected, stop = j.c.input.watch()
+	w.disconnected, stop = j.c.input.watch(watchBytesMax)
 	j.c.server.blocked.join(w)
 	j.c.reviewIfChanged()
 	// A worker may send its name together with its first BLPOP, and others look for it in CLIENT LIST.

@@ -278,15 +278,16 @@ func (in *input) forgetPieces() {
 }
 
 // watch keeps reading while the client is blocked, and closes the returned channel if the client disconnects. Any
-// input is parsed later. The returned function ends the reading.
-func (in *input) watch() (lost <-chan struct{}, stop func()) {
+// input is parsed later. The reading ends after bytesMax, or with the returned function.
+func (in *input) watch(bytesMax int) (lost <-chan struct{}, stop func()) {
 	gone, done := make(chan struct{}), make(chan struct{})
 	// A blocked client is not idle.
 	in.nc.SetReadDeadline(time.Time{})
 	go func() {
 		defer close(done)
-		for bytesLeft := watchBytesMax; bytesLeft > 0; {
-			n, err := in.receive(in.parser.ReadBuffer())
+		for bytesLeft := bytesMax; bytesLeft > 0; {
+			buf := in.parser.ReadBuffer()
+			n, err := in.receive(buf[:min(len(buf), bytesLeft)])
 			in.parser.AddReceived(n)
 			bytesLeft -= n
 			if err != nil {

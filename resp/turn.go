@@ -57,6 +57,7 @@ func (c *conn) waitForTurn(commands int, mayRead bool) (fault string) {
 	switch {
 	case !isClientWaiting && err == nil:
 		l.seat.GiveBack(commands)
+		l.seat.CountRefusal(1)
 		l.rateFault = errGaveUp
 	case !isClientWaiting:
 		l.rateFault = notApplied + err.Error()
@@ -82,6 +83,7 @@ func (c *conn) avoidTimeout(queued int) (fault string) {
 		if !c.waitWithClient(ended, true /* mayRead */) {
 			l.credit += queued
 			c.giveBackCredit()
+			l.seat.CountRefusal(1)
 			l.rateFault = errGaveUp
 		}
 	}
@@ -91,7 +93,7 @@ func (c *conn) avoidTimeout(queued int) (fault string) {
 
 // waitWithClient waits until ended is closed, or the server closes. It returns false if the client stops waiting first.
 //
-// A client that closes right after sending may still read, as nc does. Its commands wait for userlimit.WaitMax.
+// If the input ends for another reason than a timeout, the command still waits for userlimit.WaitMax.
 func (c *conn) waitWithClient(ended <-chan struct{}, mayRead bool) (isClientWaiting bool) {
 	c.pipe.flush()
 	c.pipe.endGrants()
@@ -115,16 +117,24 @@ func (c *conn) waitWithClient(ended <-chan struct{}, mayRead bool) (isClientWait
 		case <-givesUp:
 			return false
 		case <-watch:
-			if mayRead && c.input.parser.UnparsedBytes() < c.owner.Allowance() {
+			// The memory of this input is not reserved, and thousands of connections may wait.
+			if room := c.owner.Allowance() - c.input.parser.UnparsedBytes(); mayRead && room > 0 {
 				var stop func()
-				inputEnded, stop = c.input.watch()
+				inputEnded, stop = c.input.watch(room)
 				defer stop()
 			}
 		case <-inputEnded:
-			if time.Since(began) > halfCloseTime {
+			if c.hasTimedOut(began) {
 				return false
 			}
 			inputEnded, givesUp = nil, time.After(userlimit.WaitMax-c.limits.waited-time.Since(began))
 		}
 	}
+}
+
+// hasTimedOut guesses why the input has just ended during a wait. A client that closes right after sending may still
+// read, as nc does. One that has turned off its replies waits for nothing.
+func (c *conn) hasTimedOut(waitBegan time.Time) bool {
+	silence := min(time.Since(waitBegan), time.Since(time.Unix(0, c.input.lastInput.Load())))
+	return silence > halfCloseTime && c.session.mute == muteNone
 }

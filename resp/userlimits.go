@@ -145,7 +145,7 @@ func isCheap(cmd *command) bool {
 		return strings.HasSuffix(cmd.Name, "subscribe")
 	}
 	name, _, _ := strings.Cut(cmd.Name, "|")
-	return name == "info" || name == "role" || name == "command" || name == "config"
+	return name == "info" || name == "role" || name == "command" || cmd.Name == "config|get"
 }
 
 // wireBytes returns about how many bytes a client sends for a command.

@@ -35,6 +35,12 @@ func userLimitMutants() []*mutant {
 			killers: by(virtual, "TestNoLockStaysBlockedAboveARate"),
 		},
 		{
+			name:    "user-limits-read-beyond-the-allowance",
+			breaks:  "connections that wait for a rate stay within the node's memory",
+			changes: in("resp/turn.go", "c.input.watch(room)", "c.input.watch(watchBytesMax)"),
+			killers: by(virtual, "TestAWaitingConnectionIsReadOnlyWithinItsAllowance"),
+		},
+		{
 			name:    "user-limits-seat-refused-connections",
 			breaks:  "a refused Redis connection never takes the seat of another",
 			changes: in("internal/base/admit/userlimit/seat.go", "s.isBarred = s.isBarred || isLastTry", "s.isBarred = false"),
