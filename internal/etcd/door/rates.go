@@ -21,9 +21,18 @@ import (
 //
 //   - A read waits until its deadline. An election resigns only if its context has ended.
 //   - A write is refused shortly before its deadline, so that its outcome is known.
-//   - A clean-up then runs ahead of its turn instead.
+//   - A clean-up then runs ahead of its turn instead. One that comes as JSON does so at once, because it has no deadline.
 
 var errEtcdRate = status.Error(codes.Unavailable, "the virtual etcd has too many requests (see flotilla etcd set --max-rate)")
+
+// errTryNextEndpoint has the exact text after which etcd's Go client repeats a write. It is only for writes that have
+// had no effect. That client keeps using an endpoint that refuses it, so a share of its writes would otherwise fail for
+// as long as its user has no room at one node.
+var errTryNextEndpoint = status.Error(codes.Unavailable, "there is no connection available")
+
+func isFromGoClient(ctx context.Context) bool {
+	return header(ctx, rpctypes.MetadataClientAPIVersionKey) != ""
+}
 
 // isCleanUp reports whether a request only deletes, as those do that release a lock or end a session.
 func isCleanUp(q any) bool {
@@ -49,18 +58,21 @@ func (s *Server) applyUserLimits(ctx context.Context, user string, p purpose) (i
 			seat.Prolong()
 			return admitrpc.BeginCharge(ctx), nil
 		}
+		if p.use&catalog.Write != 0 && isFromGoClient(ctx) {
+			return false, errTryNextEndpoint
+		}
 		return false, admitrpc.Refusal(err)
 	}
 	if p.isExempt || !admitrpc.BeginCharge(ctx) {
 		return false, nil
 	}
 	err = s.turnFor(ctx, p).Take(ctx, seat)
-	return true, rateError(err, p, err)
+	return true, s.rateError(ctx, err, p, err)
 }
 
 // applyEtcdRate charges a call to the rate of its virtual etcd.
 func (s *Server) applyEtcdRate(ctx context.Context, t *tenant, p purpose) error {
-	return rateError(s.turnFor(ctx, p).Take(ctx, admitrpc.SeatAt(ctx, t.rate)), p, errEtcdRate)
+	return s.rateError(ctx, s.turnFor(ctx, p).Take(ctx, admitrpc.SeatAt(ctx, t.rate)), p, errEtcdRate)
 }
 
 func (s *Server) turnFor(ctx context.Context, p purpose) admitrpc.Turn {
@@ -70,12 +82,14 @@ func (s *Server) turnFor(ctx context.Context, p purpose) admitrpc.Turn {
 
 // rateError returns what a client gets if its wait has ended with err. readError must have the code Unavailable, after
 // which clients retry reads and watches.
-func rateError(err error, p purpose, readError error) error {
+func (s *Server) rateError(ctx context.Context, err error, p purpose, readError error) error {
 	switch {
 	case err == nil || errors.Is(err, admit.ErrBusy):
 		return err
 	case p.use&catalog.Write == 0:
 		return readError
+	case s.stopping.Err() != nil && isFromGoClient(ctx):
+		return errTryNextEndpoint
 	}
 	// Clients recognize this error by its exact text.
 	return rpctypes.ErrGRPCRequestTooManyRequests

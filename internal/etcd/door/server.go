@@ -175,7 +175,7 @@ func Serve(o Options) *Server {
 	s.running.Go(func() { _ = s.http.Serve(httpListener) })
 	s.running.Go(func() { s.split(grpcListener, httpListener) })
 	s.running.Go(s.followNodes)
-	s.running.Go(func() { s.tenants.forgetIdle(s.ctx) })
+	s.running.Go(func() { s.maintainTenants(s.ctx) })
 	return s
 }
 

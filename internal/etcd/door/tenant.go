@@ -36,13 +36,37 @@ func (ts *tenants) count() (n int) {
 	return n
 }
 
-func (ts *tenants) forgetIdle(ctx context.Context) {
+// forgetMissing removes the tenant of an etcd that does not exist. Its waiting calls go on, and fail.
+func (ts *tenants) forgetMissing(name string) {
+	if stored, exists := ts.byName.LoadAndDelete(name); exists {
+		stored.(*tenant).rate.Set(0)
+	}
+}
+
+// maintainTenants forgets idle tenants. It also reads the settings of those with waiting calls, because there may be no
+// new call that does.
+func (s *Server) maintainTenants(ctx context.Context) {
 	for tick.Sleep(ctx, settingsTTL) == nil {
-		for name, t := range ts.byName.Range {
-			if time.Now().UnixMilli()-t.(*tenant).readAt.Load() > 2*settingsTTL.Milliseconds() {
-				ts.byName.Delete(name)
+		for name, stored := range s.tenants.byName.Range {
+			switch t := stored.(*tenant); {
+			case t.rate.HasWaiters():
+				s.running.Go(func() { s.refreshTenant(ctx, name.(string)) })
+			case time.Now().UnixMilli()-t.readAt.Load() > 2*settingsTTL.Milliseconds():
+				s.tenants.byName.Delete(name)
 			}
 		}
+	}
+}
+
+// refreshTenant reads the settings of an etcd. If that fails, the cached ones stay.
+func (s *Server) refreshTenant(ctx context.Context, name string) {
+	ctx, cancel := context.WithTimeout(ctx, settingsTTL)
+	defer cancel()
+	switch info, err := (virtual.Etcd{Cluster: s.options.Client, Name: name, Scheduler: s.scheduler}).Describe(ctx); {
+	case err == nil:
+		s.tenants.record(name, info)
+	case store.IsMissing(err):
+		s.tenants.forgetMissing(name)
 	}
 }
 
@@ -148,7 +172,7 @@ func (s *Server) tenantOf(ctx context.Context, admittedCall *admitted) (*tenant,
 	if t == nil || t.claimRefresh(now) {
 		switch info, err := s.describe(ctx, admittedCall); {
 		case err == nil && admittedCall.Cluster == virtual.EmptyCluster{}:
-			s.tenants.byName.Delete(admittedCall.Name)
+			s.tenants.forgetMissing(admittedCall.Name)
 			return nil, nil
 		case err == nil:
 			t = s.tenants.record(admittedCall.Name, info)
@@ -192,7 +216,7 @@ func callAsStep[Q, A any](ctx context.Context, s *Server, op store.Op[Q, A], q *
 // forgetIfMissing removes the tenant if err says that its etcd does not exist. It returns err.
 func (s *Server) forgetIfMissing(admittedCall *admitted, err error) error {
 	if err != nil && store.IsMissing(err) {
-		s.tenants.byName.Delete(admittedCall.Name)
+		s.tenants.forgetMissing(admittedCall.Name)
 	}
 	return err
 }

@@ -40,7 +40,7 @@ func (c userCollector) Collect(metrics chan<- prometheus.Metric) {
 		func(u userlimit.Usage) float64 { return float64(u.Limits.Connections) })
 	export(counter, "waited_seconds_total", "The sum of the waits of a user's requests for its --max-rate.",
 		func(u userlimit.Usage) float64 { return u.Waited.Seconds() })
-	export(counter, "refused_commands_total", "Commands that were refused because their user was above its --max-rate.",
+	export(counter, "refused_commands_total", "Commands that were refused, or given up by their client, because their user was above its --max-rate.",
 		func(u userlimit.Usage) float64 { return float64(u.RefusedCommands) })
 	export(counter, "refused_connections_total", "Connections that were refused because their user was at its --max-connections.",
 		func(u userlimit.Usage) float64 { return float64(u.RefusedConnections) })

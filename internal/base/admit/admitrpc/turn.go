@@ -41,6 +41,10 @@ func (t Turn) Take(ctx context.Context, seat *userlimit.Seat) error {
 	if c == nil || seat.TryTake(1) {
 		return nil
 	}
+	if t.IsCleanUp && t.HidesTimeout && seat.TryTakeAhead(1) {
+		// The client might leave at any moment of a wait.
+		return nil
+	}
 	began := time.Now()
 	defer func() { c.limitedNs.Add(int64(time.Since(began))) }()
 	c.mu.Lock()

@@ -15,6 +15,14 @@ func NewRate() *Rate {
 // Set sets the number of commands a second. Zero means unlimited.
 func (r *Rate) Set(rate int) { r.user.turns.setRate(rate) }
 
+// HasWaiters reports whether requests wait for the rate.
+func (r *Rate) HasWaiters() bool {
+	t := &r.user.turns
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return len(t.waiting) > 0
+}
+
 // SeatFor returns the seat of a connection. That is previous, if it belongs to this rate. The seat need not be left.
 func (r *Rate) SeatFor(owner *admit.Owner, previous *Seat) *Seat {
 	if previous != nil && previous.user == &r.user {
