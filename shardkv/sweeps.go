@@ -30,8 +30,8 @@ func (s *Server) sweep(g *group, keys [][]byte) {
 			s.reaper.OnDue(id)
 			continue
 		}
-		limit := int64(sweepsMax)
-		if machine.HoldsLease(key) {
+		limit, isUrgent := int64(sweepsMax), machine.HoldsLease(key)
+		if isUrgent {
 			limit += leaseSweepsReserve
 		}
 		if s.sweeps.Add(1) > limit {
@@ -44,7 +44,14 @@ func (s *Server) sweep(g *group, keys [][]byte) {
 			Shard:     uint64(s.shardOf(key)),
 			Ops:       []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}},
 			TimeoutMs: sweepTimeoutMs,
-		}, func(*flotillav1.Response, error) { s.sweeps.Add(-1) })
+		}, func(_ *flotillav1.Response, err error) {
+			s.sweeps.Add(-1)
+			if isUrgent && err == nil && s.ctx.Err() == nil {
+				// The sweep may have left work that is due. Only the next entry reports that, and an idle group would
+				// write none until the next due check.
+				s.commitTimeIfDue(*host, g)
+			}
+		})
 	}
 }
 

@@ -101,6 +101,18 @@ func etcdMutants() []*mutant {
 			killers: by(store, "TestNoWriterFillsAnEtcdThatCompactsItself"),
 		},
 		{
+			name:    "etcd-full-etcd-sweeps-at-leisure",
+			breaks:  "a full virtual etcd takes writes soon after a compaction",
+			changes: in("internal/etcd/store/compact.go", "e.now - backdateMs", "e.now + 1"),
+			killers: by(store, "TestSweepsPauseUnlessTheEtcdIsShortOfSpace"),
+		},
+		{
+			name:    "etcd-sweep-ignores-its-pages",
+			breaks:  "one sweep of compacted revisions changes only a few pages, because writes wait for it",
+			changes: in("internal/etcd/store/compact.go", "pagesBefore >= sweptPagesMax", "pagesBefore < 0"),
+			killers: by(store, "TestASweepOfScatteredChangesUsesFewPages"),
+		},
+		{
 			name:    "etcd-sweep-ignores-old-values",
 			breaks:  "one sweep of compacted revisions removes only a few bytes, because writes wait for it",
 			changes: in("internal/etcd/store/compact.go", "size-e.tables.Bytes() > bytesMax", "size < 0"),

@@ -9,11 +9,21 @@ import (
 // events. It does not apply to an etcd that is short of space; see sweepAfterWrite.
 const sweepAfterMs = 3000
 
-// These limits keep a sweep short, because writes wait for it.
+// These limits keep a sweep short, because writes wait for it. A sweep works in rounds. Neighbouring changes share their
+// pages, so it can afford many rounds of them, but only one or two of scattered changes.
 const (
+	// sweptChangesMax limits the changes of one round.
 	sweptChangesMax = 256
-	sweptBytesMax   = 2 << 20
+	// No further round begins once a sweep has used this many bytes or pages.
+	sweptBytesMax = 2 << 20
+	sweptPagesMax = 512
 )
+
+// sweepRoundsMax limits the processor time of a sweep. Tests lower it.
+var sweepRoundsMax = 32
+
+// backdateMs makes a sweep due at once. The state machine rounds its time down to 100 ms when it looks for due keys.
+const backdateMs = 100
 
 func (e *etcd) runCompact(q *pb.CompactionRequest) (*pb.CompactionResponse, error) {
 	switch {
@@ -50,29 +60,51 @@ func (e *etcd) hurrySweep() {
 	e.sweepAt = min(e.sweepAt, e.now)
 }
 
-// sweepHistory goes through one batch of compacted history. Up to the revision sweepTo, it removes
-// superseded changes and deletions. The changes of sweepTo itself are kept until the next sweep, because a watch may
+// sweepInRounds removes as much compacted history as one sweep may. If some is left, the next sweep follows within
+// 100 ms, which leaves the group time for its clients. If the etcd is short of space, it follows at once.
+func (e *etcd) sweepInRounds() {
+	pagesBefore, bytesLeft := e.tables.PagesUsed(), sweptBytesMax
+	for round := 1; ; round++ {
+		usedBytes, hasMore := e.sweepHistory(sweptChangesMax, bytesLeft)
+		if !hasMore {
+			return
+		}
+		bytesLeft -= usedBytes
+		if round == sweepRoundsMax || bytesLeft <= 0 || e.tables.PagesUsed()-pagesBefore >= sweptPagesMax {
+			break
+		}
+		e.sweepAt = e.now
+	}
+	if e.isShortOfSpace() {
+		e.sweepAt = e.now - backdateMs
+	}
+}
+
+// sweepHistory goes through one round of compacted history. Up to the revision sweepTo, it removes
+// superseded changes and deletions. The changes of sweepTo itself are kept until the next compaction, because a watch may
 // start at that revision.
-func (e *etcd) sweepHistory(changesMax, bytesMax int) {
+//
+// usedBytes is what it has read or removed, whichever is more. hasMore is true if it has stopped at a limit.
+func (e *etcd) sweepHistory(changesMax, bytesMax int) (usedBytes int, hasMore bool) {
 	if e.sweepAt == 0 || e.sweepAt > e.now {
-		return
+		return 0, false
 	}
 	var changes []change
-	size := 0
+	readBytes := 0
 	from := e.swept
 	e.swept = historyPosition{revision: e.sweepTo}
 	e.sweepAt = 0
 	e.history.Each(from.key(), historyPosition{revision: e.sweepTo + 1}.key(), func(positionKey, b []byte) bool {
-		if len(changes) == changesMax || size > bytesMax {
+		if len(changes) == changesMax || readBytes > bytesMax {
 			e.swept = positionOf(positionKey)
 			e.sweepAt = e.now + 1
 			return false
 		}
 		changes = append(changes, fromHistory(positionOf(positionKey), b))
-		size += len(b)
+		readBytes += len(b)
 		return true
 	})
-	size = e.tables.Bytes()
+	size := e.tables.Bytes()
 	for _, c := range changes {
 		// Limit the removed bytes too, because small changes may have replaced large values.
 		if size-e.tables.Bytes() > bytesMax {
@@ -95,5 +127,7 @@ func (e *etcd) sweepHistory(changesMax, bytesMax int) {
 			e.index.Delete(deletedKey)
 		}
 	}
+	hasMore = e.sweepAt != 0
 	e.planSweep()
+	return max(readBytes, size-e.tables.Bytes()), hasMore
 }

@@ -257,7 +257,7 @@ func Sweep(env *commands.Env, key []byte) bool {
 	if e.loading == 0 {
 		e.endLeases()
 		e.compactAutomatically()
-		e.sweepHistory(sweptChangesMax, sweptBytesMax)
+		e.sweepInRounds()
 	}
 	if e.head != oldHead {
 		e.save()

@@ -51,8 +51,8 @@ func (e *etcd) compactAutomatically() {
 	}
 }
 
-// sweepAfterWrite lets a write remove more history than it has added. Sweeps alone run about ten times a second, and
-// would fall behind a busy writer. An etcd that is short of space does so even if only its clients compact it, because
+// sweepAfterWrite lets a write remove more history than it has added. Sweeps alone usually run ten times a second, and
+// could fall behind a busy writer. An etcd that is short of space does so even if only its clients compact it, because
 // they expect to write again as soon as they have compacted.
 func (e *etcd) sweepAfterWrite(changeCount, addedBytes int) {
 	if e.isShortOfSpace() {

@@ -226,6 +226,7 @@ func TestAPendingSweepDoesNotLetAWriterFillAnEtcd(t *testing.T) {
 
 // TestAHurriedSweepLeavesNoDeletionsBehind extends a sweep that has stopped in the middle of its last revision.
 func TestAHurriedSweepLeavesNoDeletionsBehind(t *testing.T) {
+	setForTest(t, &sweepRoundsMax, 1)
 	w := newWorldAtLevel8(t, Settings{MaxTxnOps: 1000})
 	must(w, Txn, txnOfSize(3*sweptChangesMax))
 	revision := must(w, Delete, &pb.DeleteRangeRequest{Key: everything, RangeEnd: everything}).Header.Revision

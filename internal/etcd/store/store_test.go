@@ -221,6 +221,7 @@ func TestSweepsAreSmall(t *testing.T) {
 // one.
 func TestLiveEventsAreWholeOrRefused(t *testing.T) {
 	const keys = sweptChangesMax * 3 / 4
+	setForTest(t, &sweepRoundsMax, 1)
 	w := newWorld(t, Settings{})
 	for i := range keys {
 		w.put(fmt.Sprint(i), nil)
