@@ -205,7 +205,7 @@ func runCommandGetKeysAndFlags(j *job) {
 	args := j.args[2:]
 	var list reply.Builder
 	for _, key := range c.AppendKeys(nil, args) {
-		list.Add(reply.Array(reply.Bulk(args[key.At]), wordsReply(c.FlagsOf(key))))
+		list.Add(reply.Array(reply.Bulk(args[key.At]), wordsReply(catalog.FlagsOf(c.Entry, key))))
 	}
 	j.reply(list.Reply(reply.KindArray))
 }

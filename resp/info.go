@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/process"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
+	"github.com/flotilla-kv/flotilla/internal/redis/script"
 	"github.com/flotilla-kv/flotilla/resp/internal/finder"
 )
 
@@ -137,7 +138,7 @@ func clientLines(s *Server) []string {
 // memoryLines describes the memory of the node's process, not the data set, which is on disk.
 func memoryLines(s *Server) []string {
 	heapBytes, totalBytes, peakBytes := usedMemory()
-	scriptCount, scriptBytes := s.scripts.Size()
+	scriptCount, scriptBytes := script.CacheSize(s.scripts)
 	unusedRatio := float64(totalBytes) / float64(max(heapBytes, 1))
 	unusedBytes := int64(totalBytes) - int64(heapBytes)
 	lines := []string{

@@ -7,6 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/redis/script"
 )
 
 const errDebug = `ERR DEBUG command not allowed. If the enable-debug-command option is set to "local", you can run it from a local connection, otherwise you need to set this option in the configuration file, and then restart the server.`
@@ -153,7 +154,7 @@ func runMemoryUsage(j *job) {
 func runMemoryStats(j *job) {
 	s := j.c.server
 	heapBytes, totalBytes, peakBytes := usedMemory()
-	_, scriptBytes := s.scripts.Size()
+	_, scriptBytes := script.CacheSize(s.scripts)
 	heap, total := int64(heapBytes), int64(totalBytes)
 	unusedRatio := float64(total) / float64(max(heap, 1))
 	var elems []reply.Reply

@@ -112,7 +112,7 @@ func (e *Entry) AppendKeys(keys []Key, args [][]byte) []Key {
 }
 
 // FlagsOf returns the flags of a key from AppendKeys, as COMMAND GETKEYSANDFLAGS shows them.
-func (e *Entry) FlagsOf(k Key) string {
+func FlagsOf(e *Entry, k Key) string {
 	if e.special == noSpecial {
 		// Specifications of one command that have the same use also have the same flags.
 		if i := slices.IndexFunc(e.Specs, func(s Spec) bool { return s.use == k.Use }); i >= 0 {

@@ -49,8 +49,8 @@ func NewCache(bytesMax int) *Cache {
 	return &Cache{scripts: make(map[string]*cacheEntry), bytesMax: bytesMax}
 }
 
-// Size returns the number of cached scripts, and the memory that they take.
-func (c *Cache) Size() (scripts, bytes int) {
+// CacheSize returns the number of cached scripts, and the memory that they take.
+func CacheSize(c *Cache) (scripts, bytes int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return len(c.scripts), c.bytes
