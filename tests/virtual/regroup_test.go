@@ -200,7 +200,7 @@ func TestSettingsAtAnyNode(t *testing.T) {
 		for _, s := range response.GetSettings() {
 			values = append(values, s.Value)
 		}
-		if got, want := strings.Join(values, " "), "1 fixed 1536KiB 1h30m0s off east off mymaster 7d none"; got != want || err != nil {
+		if got, want := strings.Join(values, " "), "1 fixed 1536KiB 1h30m0s off east off mymaster 7d none gxKE"; got != want || err != nil {
 			t.Errorf("the settings are %q, want %q: %v", got, want, err)
 		}
 	})
