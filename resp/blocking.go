@@ -48,9 +48,23 @@ func runBlocking(j *job) {
 	w := newWaiter(j.c, j.cmd.Entry, args, keys, names)
 	if j.once != nil {
 		j.replyOrDisconnect(j.blockOnce(w, timeout))
-	} else {
-		j.replyOrDisconnect(j.block(w, timeout))
+		return
 	}
+	r := j.block(w, timeout)
+	j.hangUpIfCutShort(w, timeout, r)
+	j.replyOrDisconnect(r)
+}
+
+// hangUpIfCutShort closes the connection after the earlier replies if a wait without a timeout has ended with nothing, for
+// example because the server is closing. Redis never replies null to such a command, so programs do not expect it. With
+// a timeout they do, and an early null lets a worker move to another node without an error.
+func (j *job) hangUpIfCutShort(w *waiter, timeout time.Duration, r reply.Reply) (hasHungUp bool) {
+	if timeout > 0 || !r.IsNull() || w.unblocked {
+		return false
+	}
+	j.slot.silent = true
+	j.c.quits = true
+	return true
 }
 
 // block runs a blocking command and returns its reply. A timeout of 0 means no limit.
@@ -111,7 +125,8 @@ func (j *job) blockOnce(w *waiter, timeout time.Duration) (r reply.Reply) {
 	// While receipt.Waits is set, the leader returns a stored null reply as the status OK.
 	receiptHasNull := r.Kind == reply.KindStatus
 	hasResult := !receiptHasNull && !r.IsNull()
-	if hasResult || isClosed(j.c.gone) {
+	// A wait that was cut short must store no null reply, because the client will send the command again.
+	if hasResult || isClosed(j.c.gone) || j.hangUpIfCutShort(w, timeout, r) {
 		return r
 	}
 	r, ok := j.runAndWait(call.args, j.receipt(), true /* asUser */)

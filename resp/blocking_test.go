@@ -298,19 +298,38 @@ func TestNoClientWaitsForEver(t *testing.T) {
 	}
 }
 
-// TestClosingEndsWaits checks that a closing server does not wait for blocked clients.
+// TestClosingEndsWaits checks that a closing server does not wait for blocked clients. Those without a timeout do not
+// expect a null reply, so they get none. Their earlier commands are answered, and their later ones do not run.
 func TestClosingEndsWaits(t *testing.T) {
-	s, _ := startModel(t, 16, nil)
-	c := dial(t, s.Addr().String())
-	c.send(array("BLPOP", "k", "0"))
-	wait.For(t, "the client is blocked", func() bool { return s.blocked.blockedCount() == 1 })
+	forms := []string{
+		"BLPOP k T", "BRPOP k T", "BLMPOP T 1 k LEFT", "BLMOVE k to LEFT LEFT T", "BRPOPLPUSH k to T", "BZPOPMIN k T",
+		"BZPOPMAX k T", "BZMPOP T 1 k MIN", "XREAD BLOCK T STREAMS s $", "XREADGROUP GROUP g c BLOCK T STREAMS s >",
+		"ONCE idT 60 BLPOP k T",
+	}
+	s, m := startModel(t, 1, nil)
+	m.level = protocol.Level8
+	dial(t, s.Addr().String()).expect("+OK\r\n", "XGROUP", "CREATE", "s", "g", "$", "MKSTREAM")
+	wants := map[string]string{"0": "+PONG\r\n", "1000000": "+PONG\r\n*-1\r\n+PONG\r\n"}
+	var clients sync.WaitGroup
+	defer clients.Wait()
+	for timeout, want := range wants {
+		for _, form := range forms {
+			args := strings.Fields(strings.NewReplacer(" T", " "+timeout, "idT", "id"+timeout).Replace(form))
+			c := dial(t, s.Addr().String())
+			c.send(array("PING") + array(args...) + array("PING"))
+			clients.Go(func() {
+				defer c.nc.Close()
+				if got, err := io.ReadAll(c.nc); string(got) != want || err != nil {
+					t.Errorf("%s between two PINGs got %q (%v), want %q", args, got, err, want)
+				}
+			})
+		}
+	}
+	wait.For(t, "the clients are blocked", func() bool { return s.blocked.blockedCount() == len(wants)*len(forms) })
 	ctx, cancel := context.WithTimeout(context.Background(), testDeadline)
 	defer cancel()
 	if err := s.Close(ctx); err != nil {
 		t.Error(err)
-	}
-	if got := c.reply(); got != "*-1\r\n" {
-		t.Errorf("a blocked client got %q, want a null reply", got)
 	}
 }
 
