@@ -94,7 +94,7 @@
 // So commands on the same key, or on keys with a common {tag}, take effect in order, even if some are retried. The
 // connection's [Lane] neither orders nor merges them again. It only ensures that a command whose outcome is unknown cannot
 // take effect after a later one has. Other commands have no order, except that those that notify or wake other clients wait
-// for earlier writes; see package pipeline.
+// for earlier writes, and that scripts with undeclared keys keep their place; see package pipeline.
 //
 // Most commands are forwarded unchanged. The leader of their keys runs them (package commands) and returns
 // the reply. Some common commands on strings and expiry are translated to KV operations instead, which cost

@@ -297,6 +297,9 @@ func (j *job) sendToLeader(args [][]byte, keyPositions []int, isRead bool, wakeu
 		// A script's source is counted separately, because it is neither written data nor memory owned by this command.
 		p.SourceBytes = len(args[1])
 		p.Bytes -= p.SourceBytes
+		if s := j.slot.script; script.MayUseUndeclaredKeys(s) {
+			p.Roams = s.SHA
+		}
 	}
 	j.add(p)
 }
@@ -364,7 +367,8 @@ func (j *job) add(p pipeline.Part) {
 	// would miss it.
 	p.StaysApart = p.StaysApart || j.slot.isCached || len(j.c.session.watched) > 0
 	if j.exec != nil {
-		j.exec.commands = append(j.exec.commands, cmp.Or(p.Wakeup, j.cmd.Name))
+		j.exec.commands = append(j.exec.commands, cmp.Or(p.Wakeup, p.Roams, j.cmd.Name))
+		j.exec.roams = j.exec.roams || p.Roams != ""
 		j.exec.wakesOthers = j.exec.wakesOthers || p.Wakeup != ""
 		j.exec.add(&p)
 		j.spare = spareOps{}
@@ -393,11 +397,12 @@ type execBuilder struct {
 	// scripts holds the SHA1 of each script whose source is already in the request; see runEval.
 	scripts map[string]struct{}
 
-	// commands holds the name, or the kind of wake-up, of each command. Together they form the transaction's kind of
-	// wake-up.
+	// commands holds the name, or the kind, of each command. Together they form the transaction's kind.
 	commands []string
 	// wakesOthers is true if any command may notify or unblock other clients.
 	wakesOthers bool
+	// roams is true if any command may use keys that it does not name.
+	roams bool
 }
 
 func (e *execBuilder) add(p *pipeline.Part) {
@@ -408,9 +413,9 @@ func (e *execBuilder) add(p *pipeline.Part) {
 	e.request.Append(p)
 }
 
-// wakeup returns the transaction's kind of wake-up, or "" if it wakes no other client.
-func (e *execBuilder) wakeup() string {
-	if !e.wakesOthers {
+// kindIf returns the transaction's kind if the condition holds, and otherwise "". See Wakeup and Roams in pipeline.Part.
+func (e *execBuilder) kindIf(condition bool) string {
+	if !condition {
 		return ""
 	}
 	return strings.Join(e.commands, " ")
@@ -420,7 +425,7 @@ func (e *execBuilder) wakeup() string {
 func (j *job) push(isLast bool) {
 	if e := j.pendingExec; e != nil {
 		j.pendingExec = nil
-		j.c.pipe.pushTransaction(j.slot, e.request, e.shards, e.wakeup())
+		j.c.pipe.pushTransaction(j.slot, e.request, e.shards, e.kindIf(e.wakesOthers), e.kindIf(e.roams))
 		changesDatabase := j.selectedDB != j.c.session.database
 		if (changesDatabase || j.isBarrier) && j.c.pipe.waitForAnswers() && changesDatabase && e.request.Applied() {
 			j.c.session.database = j.selectedDB

@@ -29,6 +29,18 @@ func scriptMutants() []*mutant {
 			killers: by("./resp/internal/pipeline", "TestOrder"),
 		},
 		{
+			name:    "commands-overtake-undeclared-keys",
+			breaks:  "a command waits for an earlier script that may use its key without declaring it",
+			changes: in("resp/internal/pipeline/roaming.go", "\t\tr.last = number\n", ""),
+			killers: by(virtual, "TestUndeclaredKeysKeepTheirOrder"),
+		},
+		{
+			name:    "scripts-of-a-frame-share-random-numbers",
+			breaks:  "each call of a script has its own random numbers",
+			changes: in("shardkv/internal/batches/frames.go", "\t\tf.current.Questions = Questions{}\n", ""),
+			killers: by(virtual, "TestEachCallOfAScriptHasItsOwnRandomNumbers"),
+		},
+		{
 			name:    "commands-behind-an-ended-trial-stand",
 			breaks:  "the read behind a script in a pipeline sees its write, also beside moves and kills",
 			changes: in("resp/internal/pipeline/trials.go", "\t*e = append(*e, shard)\n", ""),

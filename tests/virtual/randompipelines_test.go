@@ -212,6 +212,7 @@ func TestPromisesThatCostRoundTrips(t *testing.T) {
 			{"in a short pipeline, a wake-up follows those of other kinds", "LPUSH $a 1; ZADD $b 1 m", 10},
 			{"messages keep their order", "PUBLISH news 1; EVAL return 1 $a", 32},
 			{"a command fails only for its own shards", "MSET $a 1 $b 1; GET $a", 32},
+			{"an undeclared key keeps its order", "EVAL return(redis.call([[get]],ARGV[1])) 1 $a $b; SET $b 1", 32},
 			{"a cached value is invalidated", "CLIENT TRACKING on NOLOOP; SET $a 1; GET $a", 32},
 		} {
 			if got := l.measure(tripRow{name: row.promise, run: sends(repeated(row.copies, row.pipeline))}); got < float64(row.copies)*3/4 {

@@ -6,12 +6,14 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
 
 // exchange sends the commands of a dialog one by one, and returns the replies as text, including errors.
@@ -314,9 +316,108 @@ func TestAScriptCountsTheSubscribersOfAllNodes(t *testing.T) {
 		if got, want := fmt.Sprint(s.mustDo(c, prune)), fmt.Sprint([]int{workers / 2, 1}); got != want {
 			s.t.Errorf("the script replies %s, want %s: the subscribed workers, and one run with an effect", got, want)
 		}
-		_, err := c.do(`EVAL "return redis.call('pubsub', 'numsub', redis.call('time')[2])" 0`)
+		_, err := c.do(`EVAL "for i = 1, 100 do redis.call('pubsub', 'channels', i) end" 0`)
 		if err == nil || !strings.Contains(err.Error(), "asks too much") {
 			s.t.Errorf("a script with a new question in each run ends with %v, want a refusal", err)
+		}
+	})
+}
+
+// TestScriptsMayUseRandomNames has scripts that run several times, and take names from random numbers or the time.
+func TestScriptsMayUseRandomNames(t *testing.T) {
+	checkAsRedis(t, dialogOf(`
+		EVAL "return redis.call('pubsub', 'numsub', 'c' .. math.random(1000000))[2]" 0
+		EVAL "return redis.call('pubsub', 'numsub', 'c' .. redis.call('time')[2])[2]" 0
+		EVAL "for i = 1, 5 do redis.call('pubsub', 'channels', redis.call('time')[2] .. math.random()) end return 1" 0
+		EVAL "for i = 1, 2000 do redis.call('sadd', KEYS[1], i) end" 1 set
+		EVAL "return redis.call('pubsub', 'numsub', redis.call('spop', KEYS[1]))[2]" 1 set
+		SCARD set
+		EVAL "for i = 1, 40 do redis.call('incr', i .. ':' .. math.random(1000000)) end" 0
+		DBSIZE`, ""), false)
+}
+
+// TestEachCallOfAScriptHasItsOwnRandomNumbers sends calls that share a frame or a transaction.
+func TestEachCallOfAScriptHasItsOwnRandomNumbers(t *testing.T) {
+	runScenario(t, fault{}, "", func(s *scenario) {
+		const calls = 20
+		c := s.dial(0)
+		for _, source := range []string{"", "redis.call('incr', KEYS[1])", "redis.call('pubsub', 'numpat')"} {
+			commands := slices.Repeat([]string{`EVAL "` + source + ` return math.random() .. math.random()" 1 k`}, calls)
+			transaction := c.pipeline(s.t, slices.Concat([]string{"MULTI"}, commands, []string{"EXEC"}))
+			seen := make(map[string]bool)
+			for _, r := range slices.Concat(transaction[calls+1].([]any), c.pipeline(s.t, commands), c.pipeline(s.t, commands)) {
+				seen[fmt.Sprint(r)] = true
+			}
+			if len(seen) != 3*calls {
+				s.t.Errorf("%d calls of %s have %d different replies", 3*calls, commands[0], len(seen))
+			}
+		}
+	})
+}
+
+// TestUndeclaredKeysKeepTheirOrder sends pipelines in which scripts and plain commands use a key that the scripts do not
+// declare. The keys vary, so that they are in the same shard, the same group or different groups.
+func TestUndeclaredKeysKeepTheirOrder(t *testing.T) {
+	const (
+		get = `"return redis.call('get', redis.call('get', KEYS[1]))" 1 pointer`
+		set = `EVAL "return redis.call('set', ARGV[1], ARGV[2])" 0 $k `
+	)
+	runScenario(t, fault{}, "", func(s *scenario) {
+		c := s.dial(0)
+		for _, row := range []struct{ pipeline, want string }{
+			{"SET $k new; EVAL_RO " + get, "[OK new]"},
+			{"SET $k new; EVAL " + get, "[OK new]"},
+			{"EVAL_RO " + get + "; SET $k new", "[old OK]"},
+			{"EVAL " + get + "; SET $k new", "[old OK]"},
+			{set + "1; SET $k 2; GET $k", "[OK OK 2]"},
+			{"GET $k; " + set + "1; GET $k", "[old OK 1]"},
+			{set + "1; EVAL_RO " + get + "; " + set + "2", "[OK 1 OK]"},
+			{"SET $k new; MULTI; EVAL_RO " + get + "; EXEC; DEL $k", "[OK OK QUEUED [new] 1]"},
+			{set + "1; MULTI; GET $k; EXEC", "[OK OK QUEUED [1]]"},
+			{"PUBLISH news 1; " + set + "1; GET $k", "[0 OK 1]"},
+		} {
+			for i := range 24 {
+				key := fmt.Sprint("target", i)
+				s.mustDo(c, "MSET pointer", key, key, "old")
+				commands := strings.Split(strings.ReplaceAll(row.pipeline, "$k", key), "; ")
+				if got := fmt.Sprint(c.pipeline(s.t, commands)); got != row.want {
+					s.t.Errorf("%q replies %s, want %s", commands, got, row.want)
+					break
+				}
+			}
+		}
+	})
+}
+
+// TestRoundTripsOfPipelinesOfScripts checks that the order of undeclared keys costs ordinary pipelines nothing.
+func TestRoundTripsOfPipelinesOfScripts(t *testing.T) {
+	const (
+		copies, roundTripsMax = 200, 8
+
+		limiter = `EVAL "local key = KEYS[1] if redis.call('incr', key) == 1 then redis.call('expire', key, 60) end" 1 `
+		window  = `EVAL "return redis.call('incr', KEYS[1] .. ':' .. ARGV[1])" 1 `
+		addJob  = `EVAL "redis.call('hset', ARGV[1] .. redis.call('incr', KEYS[1]), 'f', 1)" 1 {q}id {q}job:`
+	)
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		l := newTripLab(t, c, 16 /* shards */, 0 /* local */)
+		for _, pipeline := range []string{
+			limiter + "user$i",
+			limiter + "user$i; GET other$i; SET last$i 1",
+			window + "{user$i} 7",
+			"MULTI; " + window + "{user$i} 7; EXPIRE {user$i}:7 60; EXEC",
+			addJob,
+			addJob + "; GET {q}id; SET {q}last $i",
+		} {
+			var commands []string
+			for i := range copies {
+				commands = append(commands, strings.Split(strings.ReplaceAll(pipeline, "$i", fmt.Sprint(i)), "; ")...)
+			}
+			began := time.Now()
+			l.redis.pipeline(t, commands)
+			if got := time.Since(began) / zoneRoundTrip; got > roundTripsMax {
+				t.Errorf("%d times %q: %d round trips", copies, pipeline, got)
+			}
 		}
 	})
 }
@@ -433,6 +534,21 @@ func TestAScriptWritesAfterItsClientHasGone(t *testing.T) {
 			if got := s.mustDo(s.dial(i), "GET", tags[0]); got != fmt.Sprint(i+1) {
 				s.t.Fatalf("%d scripts have counted to %v", i+1, got)
 			}
+		}
+	})
+}
+
+// TestAScriptThatWaitsRunsAfterItsClientHasGone closes the connection while a script waits for an earlier command.
+func TestAScriptThatWaitsRunsAfterItsClientHasGone(t *testing.T) {
+	runScenario(t, fault{}, "", func(s *scenario) {
+		tags, c, gone := keyOfEachGroup(s.Cluster), s.dial(0), s.dial(0)
+		s.mustDo(gone, "CLIENT REPLY ON")
+		const add = `EVAL "redis.call('append', ARGV[1], 'b')" 1 `
+		mustSucceed(s.t, gone.send(fmt.Sprintf("CLIENT REPLY OFF\nSET %[1]s a\n%[3]s%[2]s %[1]s\nAPPEND %[1]s c", tags[0], tags[1], add)))
+		gone.close()
+		time.Sleep(time.Second) // The time is virtual.
+		if got := fmt.Sprint(s.mustDo(c, "GET", tags[0])); got != "abc" {
+			s.t.Errorf("the value is %s, want abc", got)
 		}
 	})
 }

@@ -31,7 +31,8 @@ type Port func(questions [][][]byte) []reply.Reply
 // SetPort names the port that answers the scripts of a node. It is not a method, because Cache is public.
 func SetPort(c *Cache, port Port) { c.port.Store(&port) }
 
-// Questions holds the questions of one program's scripts, and their answers. The zero value has none.
+// Questions holds the questions of one program's scripts, and their answers. The zero value has none. Each program
+// needs a new one, because it also fixes the random numbers of the scripts; see reruns.go.
 type Questions struct {
 	// answers is keyed by idOf.
 	answers map[string]reply.Reply
@@ -44,10 +45,18 @@ type Questions struct {
 	rounds int
 	// bytes is the size of the answered questions and their answers.
 	bytes int
+	// firstOpen is the ID of the latest run's first open question.
+	firstOpen string
+	// expected is the ID of the question that caused the latest round, until a run has asked it again.
+	expected string
+	reruns   reruns
 }
 
 // BeginRun must be called before each run of the program.
-func (q *Questions) BeginRun() { q.open, q.openBytes, q.guesses = nil, 0, 0 }
+func (q *Questions) BeginRun() {
+	q.open, q.openBytes, q.guesses = nil, 0, 0
+	q.reruns.begin()
+}
 
 // HasOpen reports whether the latest run has lacked an answer. Its results are then invalid.
 func (q *Questions) HasOpen() bool { return len(q.open) > 0 }
@@ -65,6 +74,9 @@ func (q *Questions) Resolve(c *Cache) {
 	if q.answers == nil {
 		q.answers = make(map[string]reply.Reply)
 	}
+	// If the script has replaced a question with another, its questions may depend on the time.
+	q.reruns.repeatsTimes = q.reruns.repeatsTimes || q.expected != ""
+	q.expected = q.firstOpen
 	q.rounds++
 	q.bytes += q.openBytes
 	for i, r := range port(questions) {
@@ -91,6 +103,9 @@ func (q *Questions) ask(command *catalog.Entry, args [][]byte) (r reply.Reply, m
 		return reply.Error("ERR " + errNotAllowed), true
 	}
 	id := idOf(args)
+	if id == q.expected {
+		q.expected = ""
+	}
 	if r, isKnown := q.answers[id]; isKnown {
 		return r, true
 	}
@@ -99,6 +114,7 @@ func (q *Questions) ask(command *catalog.Entry, args [][]byte) (r reply.Reply, m
 	}
 	if q.open == nil {
 		q.open = make(map[string][][]byte)
+		q.firstOpen = id
 	}
 	if q.open[id] == nil {
 		q.open[id] = args

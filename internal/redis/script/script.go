@@ -43,6 +43,8 @@ type Script struct {
 	// soloCallsLeft is how many more calls must be sent by themselves; see MayShare.
 	soloCallsLeft atomic.Int32
 	trials        Trials
+	// declaresKeys is true if the source shows that the script uses only the keys in KEYS.
+	declaresKeys bool
 }
 
 // Options say how a script runs.
@@ -78,7 +80,7 @@ func Compile(source string) (s *Script, fault string) {
 		return nil, "ERR Error compiling script (new function): " + fault
 	}
 	text := []byte(source)
-	s = &Script{SHA: SHA1(text), Source: text, code: proto, header: h}
+	s = &Script{SHA: SHA1(text), Source: text, code: proto, header: h, declaresKeys: declaresKeys(chunk)}
 	s.trials.isUseless = alwaysWrites(chunk)
 	// The source counts twice, because the code has copies of its names and strings.
 	s.bytes = 2*len(source) + shrink(proto)
@@ -224,6 +226,14 @@ func (c Caller) Run(s *Script, env *commands.Env, keys, args [][]byte, o Options
 	c.IsTrial = c.IsTrial && !o.ReadOnly
 	if c.IsTrial {
 		o.Time = trialTimeMax
+	}
+	if q := c.Questions; q != nil {
+		random, now := env.Random, env.Time
+		defer func() { env.Random, env.Time = random, now }()
+		env.Random = q.reruns.randomFor(env)
+		if q.rounds > 0 && now != nil {
+			env.Time = q.reruns.record(now)
+		}
 	}
 	in.caller = c
 	r = in.run(s, env, keys, args, o)

@@ -4,6 +4,7 @@
 // A [Pipeline] is a pure state machine. It has no lock, clock or goroutine, and it submits nothing itself. Sockets,
 // replies and memory belong to its caller, package resp.
 //
+//	MustWait(part)           reports whether earlier commands must end before Add
 //	Add(part)                queues the operations of a command
 //	AddMessage()             gives a PUBLISH its position among the commands
 //	Flush(out)               ends a batch of commands, usually one read from the socket
@@ -27,6 +28,8 @@
 //   - Commands on the same key, or on keys with the same {tag}, take effect in the order in which they were added, even
 //     if some are sent again. To ensure that, each shard has at most one request in flight.
 //   - A command that can wake other clients takes effect after all earlier writes, or together with them.
+//   - A command that may use keys that it does not name keeps its order with all commands, except those of its own kind on
+//     other shards.
 //   - Each operation ends exactly once, provided that the caller answers each request in Output.ToSubmit, and retries or
 //     fails each request in [Pipeline.Dropped].
 //   - If a shard is down, all commands that are queued for it end within about one timeout.
@@ -56,6 +59,7 @@
 //	progress.go  which commands have ended
 //	messages.go  when a PUBLISH may be sent
 //	wakeups.go   which commands wait until earlier writes have taken effect
+//	roaming.go   which commands wait because of undeclared keys
 //	timeouts.go  how long a request may take
 //	answer.go    how a response ends parts
 //	resend.go    how commands are sent again

@@ -251,7 +251,7 @@ func (m *model) addCommand() {
 			c.hasWatch = true
 			r.Message.Compares = []*flotillav1.Compare{{Key: []byte(c.keys[0])}}
 		}
-		m.p.AddTransaction(r, shards, c.wakeup, Arrival{ReceivedAt: m.now})
+		m.p.AddTransaction(r, shards, c.wakeup, "" /* roams */, Arrival{ReceivedAt: m.now})
 		return
 	}
 	if part.Wakeup == "eval" && part.IsRun && !m.oneIn(4) {

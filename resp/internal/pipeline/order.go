@@ -44,6 +44,7 @@ type Pipeline struct {
 	options  Options
 	timeouts timeouts
 	wakeups  wakeups
+	roaming  roaming
 	progress progress
 	// tails holds the last request of each shard that has any.
 	tails map[shardmap.ShardID]tail
@@ -106,8 +107,8 @@ func (t tail) extend(r *Request) tail {
 	return t
 }
 
-// Add queues a part. Afterwards the caller may reuse the Part. It may reuse the part's operations only if Add has set
-// part.Copied.
+// Add queues a part, for which MustWait must be false. Afterwards the caller may reuse the Part. It may reuse the part's
+// operations only if Add has set part.Copied.
 func (p *Pipeline) Add(part *Part, arrival Arrival) {
 	part.Wakeup = p.wakeups.kindOf(part)
 	number := p.beginCommand(part, part.Ops())
@@ -117,9 +118,9 @@ func (p *Pipeline) Add(part *Part, arrival Arrival) {
 }
 
 // AddTransaction queues a request from NewTransaction. It must have at least one part. shards lists the shards of all
-// its keys in ascending order. For wakeup, see Part.Wakeup.
-func (p *Pipeline) AddTransaction(r *Request, shards []shardmap.ShardID, wakeup string, arrival Arrival) {
-	whole := Part{Shard: shards[0], OtherShards: shards[1:], IsWrite: r.IsWrite, Wakeup: wakeup, MayPublish: r.mayPublish}
+// its keys in ascending order. For wakeup and roams, see Part.
+func (p *Pipeline) AddTransaction(r *Request, shards []shardmap.ShardID, wakeup, roams string, arrival Arrival) {
+	whole := Part{Shard: shards[0], OtherShards: shards[1:], IsWrite: r.IsWrite, Wakeup: wakeup, Roams: roams, MayPublish: r.mayPublish}
 	number := p.beginCommand(&whole, r.Ops)
 	for i := range r.items {
 		r.items[i].number = number
@@ -137,6 +138,7 @@ func (p *Pipeline) AddTransaction(r *Request, shards []shardmap.ShardID, wakeup 
 
 // beginCommand counts a part or a transaction, and returns its number.
 func (p *Pipeline) beginCommand(part *Part, ops int) uint64 {
+	p.roaming.record(part, p.progress.last()+1)
 	c := classWrite
 	switch {
 	case part.Wakeup != "":

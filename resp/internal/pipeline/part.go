@@ -50,6 +50,9 @@ type Part struct {
 	// Wakeup is the kind of wake-up, or "" if the part wakes no other client. Wake-ups of the same kind need not wait
 	// for each other; see wakeups.go.
 	Wakeup string
+	// Roams is not "" if the part may use keys that it does not name. Parts with the same value need not wait for each
+	// other; see roaming.go.
+	Roams string
 
 	// Bytes is the approximate size of the part and of its expected response, excluding SourceBytes.
 	Bytes int

@@ -117,6 +117,7 @@ func (f *Frames) Run(p *Program) {
 		f.current.Shard = shardmap.ShardID(f.part.Shard)
 		f.current.Commands = p.Commands[i : i+1]
 		f.current.IsReadOnly = p.IsReadOnly
+		f.current.Questions = Questions{}
 		if !refusals.Allows(f.part.Head) || f.part.Skipped || len(answers) >= answerBytesMax || !f.runOne() {
 			answers = refusals.Refuse(f.part.Head, answers)
 			continue
