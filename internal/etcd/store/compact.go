@@ -3,6 +3,8 @@ package store
 import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
 // sweepAfterMs is how long history is kept after a compaction, so that slightly lagging watchers still get their
@@ -63,14 +65,14 @@ func (e *etcd) hurrySweep() {
 // sweepInRounds removes as much compacted history as one sweep may. If some is left, the next sweep follows within
 // 100 ms, which leaves the group time for its clients. If the etcd is short of space, it follows at once.
 func (e *etcd) sweepInRounds() {
-	pagesBefore, bytesLeft := e.tables.PagesUsed(), sweptBytesMax
+	pagesBefore, bytesLeft := keyspace.PagesUsed(e.tables), sweptBytesMax
 	for round := 1; ; round++ {
 		usedBytes, hasMore := e.sweepHistory(sweptChangesMax, bytesLeft)
 		if !hasMore {
 			return
 		}
 		bytesLeft -= usedBytes
-		if round == sweepRoundsMax || bytesLeft <= 0 || e.tables.PagesUsed()-pagesBefore >= sweptPagesMax {
+		if round == sweepRoundsMax || bytesLeft <= 0 || keyspace.PagesUsed(e.tables)-pagesBefore >= sweptPagesMax {
 			break
 		}
 		e.sweepAt = e.now

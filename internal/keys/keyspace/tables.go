@@ -64,9 +64,9 @@ func (t *Tables) ID() uint64 { return t.large.pages.id }
 // Bytes is the size of both maps.
 func (t *Tables) Bytes() int { return t.size() }
 
-// PagesUsed returns how many pages the space has loaded, plus how many records the current program has changed. Its
+// PagesUsed returns how many pages the space of t has loaded, plus how many records the current program has changed. Its
 // growth is a measure of a command's work for the disk and the log.
-func (t *Tables) PagesUsed() int { return t.key.space.loadedPages + len(t.key.space.changedKeys) }
+func PagesUsed(t *Tables) int { return t.key.space.loadedPages + len(t.key.space.changedKeys) }
 
 // Head returns what SetHead has stored.
 func (t *Tables) Head() []byte { return t.head }
