@@ -102,7 +102,7 @@
 // A new command needs a type in command.go, a tag in codec_command.go and a case in apply.go. Earlier releases stop
 // at a tag that they do not know, so a new command may be proposed only once State.Has reports the feature level
 // that introduces it. A new operation needs the same in operation.go, codec_command.go and apply.go, and a planner
-// step in plan.go.
+// step in plan.go. A history must draw each new command, operation and setting: see released_test.go.
 //
 // # Encoding
 //

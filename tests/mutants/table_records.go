@@ -1,0 +1,20 @@
+package main
+
+// frozenConfigMutants returns changes of what the config group stores, with which the nodes of two releases diverge.
+func frozenConfigMutants() []*mutant {
+	const topology = "shardctrler/internal/topology"
+	return []*mutant{
+		{
+			name:    "event-of-a-replica-move-is-reworded",
+			breaks:  "an order to move a replica stores the same event in every release",
+			changes: in(topology+"/order_replicas.go", `fmt.Sprintf("an operator wants its replica on`, `fmt.Sprintf("an operator needs its replica on`),
+			killers: by("./"+topology, "TestRecordsOfARelease"),
+		},
+		{
+			name:    "new-command-has-no-pinned-history",
+			breaks:  "a pinned history applies each kind of command",
+			changes: in(topology+"/codec_command.go", "case tagResumeMoves:", "case tagResumeMoves, 200:"),
+			killers: by("./"+topology, "TestRecordsOfARelease"),
+		},
+	}
+}
