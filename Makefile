@@ -125,16 +125,16 @@ bench: build ## a cluster of three processes under load
 bench-peers: build ## ours beside etcd, hashicorp/raft, NATS and Redis
 	cd tests/peers && GOFLAGS='$(OWN)' $(GO) run . $(BENCH_FLAGS)
 
-bench-sides: test-build ## the CPU for a request: this build beside 0.5.0, and 12 nodes beside 4 clusters of 3
+bench-sides: test-build ## the CPU for a request: beside the latest release, and 12 nodes beside 4 clusters of 3
 	cd tests/peers && $(GO) run . side-by-side $(BENCH_FLAGS)
 
-bench-moves: test-build ## moving data: this build beside 0.5.0, Redis, Valkey and a bare stream
+bench-moves: test-build ## moving data: this build beside the latest release, Redis, Valkey and a bare stream
 	cd tests/peers && $(GO) run . moves $(BENCH_FLAGS)
 
 bench-links: test-build ## distant zones: this build beside etcd and a bare stream; needs root
 	cd tests/peers && $(GO) run . links $(BENCH_FLAGS)
 
-bench-scans: test-build ## the CPU for a scan: this build beside 0.5.0
+bench-scans: test-build ## the CPU for a scan: this build beside the latest release
 	cd tests/peers && $(GO) run . scans $(BENCH_FLAGS)
 
 reference: ## docs/reference/commands.md and docs/reference/metrics.md

@@ -15,22 +15,18 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-// baselineVersion is the release that the goals refer to.
-const baselineVersion = "0.5.0"
-
-func baselineRelease() releases.Release {
-	return releases.All[slices.IndexFunc(releases.All, func(r releases.Release) bool { return r.Version == baselineVersion })]
-}
+// latestRelease returns the release with which this build is compared by default.
+func latestRelease() releases.Release { return releases.All[len(releases.All)-1] }
 
 // build is a binary of Flotilla.
 type build struct {
 	path, version string
 }
 
-// findBuild asks the binary at path for its version. If path is empty, it builds the baseline release.
+// findBuild asks the binary at path for its version. If path is empty, it builds the latest release.
 func findBuild(path string) (build, error) {
 	if path == "" {
-		path = baselineRelease().Binary(new(cluster.Standalone))
+		path = latestRelease().Binary(new(cluster.Standalone))
 	}
 	path, err := filepath.Abs(path)
 	if err != nil {
@@ -75,9 +71,6 @@ func describeBuilds(out io.Writer, builds map[string]build) {
 		}
 	}
 }
-
-// isBaselineRelease reports whether the build lacks slots, and plans a group for every two cores.
-func (b build) isBaselineRelease() bool { return strings.Contains(b.version, baselineVersion) }
 
 func (b build) String() string {
 	pgo := "without PGO"

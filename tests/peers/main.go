@@ -22,11 +22,11 @@
 //
 //	make bench-sides                               # both tables, in about 12 minutes
 //	go run . side-by-side -list
-//	go run . side-by-side -rows 'goal-redis-*' -before OLD_BINARY -profiles DIR
+//	go run . side-by-side -rows 'gain-redis-*' -before OLD_BINARY -profiles DIR
 //
-// The rows goal-* compare release 0.5.0 with this build. Their ratio is the gain. The rows scale-* compare four clusters
-// of 3 nodes with one of 12, with equal callers for each node. Their ratio is the efficiency: at 100 %, the large cluster
-// would serve four times as much as a small one if each node had its own cores. sides_rows.go lists the rows.
+// The rows gain-* compare the latest release with this build. Their ratio is the gain. The rows scale-* compare four
+// clusters of 3 nodes with one of 12, with equal callers for each node. Their ratio is the efficiency: at 100 %, the large
+// cluster would serve four times as much as a small one if each node had its own cores. sides_rows.go lists the rows.
 //
 //   - Each caller sends its next request or pipeline as soon as it has a response. The keys are chosen at random from
 //     10,000 that exist, and values have 256 bytes. An error or a missing key fails the row.
@@ -34,9 +34,9 @@
 //     less than a core for six servers, as in the rows with 12 nodes on a small machine, all processes share all cores.
 //   - The Redis clients are go-redis. Both sides get the Go client of this source tree, so a change of that client
 //     affects both.
-//   - A cluster is created with the groups that its planner would choose. --cores cannot exceed the machine's cores, so
-//     the rows for eight cores also fix the number of groups. A row begins once the planner has nothing left to do and
-//     the preferred leaders lead. Balancing is off from then on. The tables mark a row during which a leader changed.
+//   - A cluster is created with the groups that its planner would choose. A row begins once the planner has nothing left
+//     to do and the preferred leaders lead. Balancing is off from then on. The tables mark a row during which a leader
+//     changed.
 //   - A cluster is kept if the next row uses it too, and stopped otherwise.
 //   - The load runs without a pause. After the warm-up, each round takes the difference between two samples of
 //     /proc/PID/stat and /proc/PID/io. So the CPU time includes what the servers would use while idle, and the system
@@ -52,6 +52,7 @@
 // # Moves
 //
 // The sub-command moves measures how fast data moves, what that costs, and what clients notice. The sides run in turn.
+// The side before is the latest release.
 //
 //	make bench-moves
 //	go run . moves -cases same -values 1000 -sides new -rates 200 -mb 300 -profiles DIR
@@ -80,8 +81,8 @@
 //
 // # Scans
 //
-// The sub-command scans compares the CPU time that the servers of release 0.5.0 and of this build use for a scan. Each
-// side has the Go client of its own version, which is built from source. scans_rows.go lists the rows and their goals.
+// The sub-command scans compares the CPU time that the servers of the latest release and of this build use for a scan.
+// Each side has the Go client of its own version, which is built from source. scans_rows.go lists the rows.
 //
 //	make bench-scans
 //	go run . scans -setups one -rows 'prefix,cold-*' -sides new -keys 200000 -profiles DIR

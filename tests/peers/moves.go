@@ -109,7 +109,7 @@ func runMoves(ctx context.Context, args []string) error {
 func parseMoveOptions(args []string) (o moveOptions, err error) {
 	flags := flag.NewFlagSet("moves", flag.ContinueOnError)
 	flags.StringVar(&o.binary, "flotilla", "../../bin/test/flotilla", "the binary to measure")
-	flags.StringVar(&o.baseline, "before", "", "the binary to compare it with (default: "+baselineVersion+", built from git history without PGO)")
+	flags.StringVar(&o.baseline, "before", "", "the binary to compare it with (default: "+latestRelease().Version+", built from git history without PGO)")
 	flags.StringVar(&o.serversDir, "servers", "../../bin/servers", "the `DIR` in which .ci/install has put Redis and Valkey")
 	cases := flags.String("cases", "same,different,growth,drain,replica,hot", "names or patterns, separated by commas; there is also drain-one")
 	sides := flags.String("sides", "*", "some of before, new, redis, valkey and stream; the last three run only in the case different")

@@ -19,7 +19,7 @@ import (
 // The first two groups that hold data.
 const firstGroup, secondGroup = 2, 3
 
-// flotillaMover is a cluster of Flotilla in one of the moveCases. It uses only what release 0.5.0 has too.
+// flotillaMover is a cluster of Flotilla in one of the moveCases. It uses only what the latest release has too.
 type flotillaMover struct {
 	run   moveRun
 	dir   string

@@ -52,7 +52,7 @@ func runScans(ctx context.Context, args []string) error {
 		}
 		lines, err := setup.measure(ctx, o, builds, rows)
 		printTable(os.Stdout, fmt.Sprintf("Scans, %s. Each cell has the sides: %s.", setup.name, strings.Join(o.sides, "; ")),
-			[]string{"work", "servers' CPU ms for a call", "gain", "goal", "calls/s", "p99 ms", "p99 ms of a Get beside them", "MB of cached names"}, lines)
+			[]string{"work", "servers' CPU ms for a call", "gain", "calls/s", "p99 ms", "p99 ms of a Get beside them", "MB of cached names"}, lines)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", setup.name, err))
 		}
@@ -63,7 +63,7 @@ func runScans(ctx context.Context, args []string) error {
 func parseScanOptions(args []string) (o scanOptions, err error) {
 	flags := flag.NewFlagSet("scans", flag.ContinueOnError)
 	flags.StringVar(&o.binary, "flotilla", "../../bin/test/flotilla", "the binary to measure; it gets the client of this source tree")
-	flags.StringVar(&o.baseline, "before", "", "a binary of "+baselineVersion+" (default: built from git history without PGO)")
+	flags.StringVar(&o.baseline, "before", "", "a binary of "+latestRelease().Version+" (default: built from git history without PGO)")
 	sides := flags.String("sides", "*", "before, new, or both")
 	setups := flags.String("setups", "one,three,ycsb", "names or patterns, separated by commas; there is also ycsb-three")
 	rows := flags.String("rows", "*", "names or patterns, separated by commas; scans_rows.go lists the rows")
@@ -160,16 +160,12 @@ func (r scanRow) cells(costs []scanCost) []string {
 		}
 		return strings.Join(texts, "; ")
 	}
-	gain, goal := "", formatOrDash("%g", r.goal)
+	gain := ""
 	if len(costs) == 2 {
-		g := ratio(costs[0].ServerCPUus, costs[1].ServerCPUus)
-		gain = fmt.Sprintf("%.2f", g)
-		if g < r.goal {
-			goal += ": MISSED"
-		}
+		gain = fmt.Sprintf("%.2f", ratio(costs[0].ServerCPUus, costs[1].ServerCPUus))
 	}
 	return []string{
-		r.title, each("%.4g", func(c scanCost) float64 { return c.ServerCPUus / 1000 }), gain, goal,
+		r.title, each("%.4g", func(c scanCost) float64 { return c.ServerCPUus / 1000 }), gain,
 		each("%.1f", func(c scanCost) float64 { return c.OpsPerS }), each("%.1f", func(c scanCost) float64 { return c.P99ms }),
 		each("%.1f", func(c scanCost) float64 { return c.neighbourP99ms }), each("%.1f", func(c scanCost) float64 { return c.cachedNamesMB }),
 	}

@@ -32,9 +32,7 @@ const (
 // scanRow is one kind of work.
 type scanRow struct {
 	name, title string
-	// goal is the least wanted gain, or 0 if there is none.
-	goal  float64
-	state cacheState
+	state       cacheState
 	// call does the work once, and checks the number of keys that it has found.
 	call func(*scanSide, context.Context) error
 	// calls is the number of calls. If it is 0, they are repeated for the duration.
@@ -49,24 +47,24 @@ type scanRow struct {
 // scanRows lists the rows in the order in which they run. Rows that insert come after the row all.
 var scanRows = []scanRow{
 	{name: "cold-first", title: "after a restart: the first 5 prefixes", state: cold, call: (*scanSide).listPrefix, calls: 5, hasNeighbours: true},
-	{name: "cold-next", title: "after a restart: the next 100", goal: 1, state: cold, call: (*scanSide).listPrefix, calls: 100, hasNeighbours: true},
+	{name: "cold-next", title: "after a restart: the next 100", state: cold, call: (*scanSide).listPrefix, calls: 100, hasNeighbours: true},
 	{name: "get", title: "one Get, for comparison", state: warm, call: (*scanSide).getOrder},
-	{name: "prefix", title: "a prefix with 10 keys", goal: 20, state: warm, call: (*scanSide).listPrefix},
-	{name: "limit", title: "a range with the limit 50", goal: 15, state: warm, call: (*scanSide).listShortRange},
-	{name: "count", title: "Count of a prefix", goal: 15, state: warm, call: (*scanSide).countPrefix},
-	{name: "keys", title: "KEYS of a prefix", goal: 15, state: warm, call: (*scanSide).redisKeys},
-	{name: "match", title: "SCAN MATCH of a prefix", goal: 15, state: warm, call: (*scanSide).redisScan},
-	{name: "mirror", title: "Mirror of a prefix", goal: 4, state: warm, call: (*scanSide).mirrorPrefix},
-	{name: "clear", title: "a SET, and Clear of its prefix", goal: 10, state: warm, call: (*scanSide).setAndClear},
-	{name: "long", title: "a range of 2,000 keys", goal: 0.9, state: warm, call: (*scanSide).listLongRange},
-	{name: "all", title: "all keys", goal: 0.9, state: warm, call: (*scanSide).listAll},
+	{name: "prefix", title: "a prefix with 10 keys", state: warm, call: (*scanSide).listPrefix},
+	{name: "limit", title: "a range with the limit 50", state: warm, call: (*scanSide).listShortRange},
+	{name: "count", title: "Count of a prefix", state: warm, call: (*scanSide).countPrefix},
+	{name: "keys", title: "KEYS of a prefix", state: warm, call: (*scanSide).redisKeys},
+	{name: "match", title: "SCAN MATCH of a prefix", state: warm, call: (*scanSide).redisScan},
+	{name: "mirror", title: "Mirror of a prefix", state: warm, call: (*scanSide).mirrorPrefix},
+	{name: "clear", title: "a SET, and Clear of its prefix", state: warm, call: (*scanSide).setAndClear},
+	{name: "long", title: "a range of 2,000 keys", state: warm, call: (*scanSide).listLongRange},
+	{name: "all", title: "all keys", state: warm, call: (*scanSide).listAll},
 	{name: "set-unscanned", title: "50 SETs into a range that nobody scans", state: warm, call: (*scanSide).overwriteUnscanned, writes: true},
-	{name: "set-overwrite", title: "50 SETs into cached ranges: overwrites", goal: 0.9, state: warm, call: (*scanSide).overwriteOrders, writes: true},
-	{name: "set-insert", title: "50 SETs into cached ranges: inserts", goal: 0.9, state: warm, call: (*scanSide).insertOrders, writes: true},
-	{name: "tight-prefix", title: "the names do not fit: a prefix", goal: 1, state: tight, call: (*scanSide).listPrefix, hasNeighbours: true},
-	{name: "tight-limit", title: "the names do not fit: the limit 50", goal: 1, state: tight, call: (*scanSide).listShortRange, hasNeighbours: true},
+	{name: "set-overwrite", title: "50 SETs into cached ranges: overwrites", state: warm, call: (*scanSide).overwriteOrders, writes: true},
+	{name: "set-insert", title: "50 SETs into cached ranges: inserts", state: warm, call: (*scanSide).insertOrders, writes: true},
+	{name: "tight-prefix", title: "the names do not fit: a prefix", state: tight, call: (*scanSide).listPrefix, hasNeighbours: true},
+	{name: "tight-limit", title: "the names do not fit: the limit 50", state: tight, call: (*scanSide).listShortRange, hasNeighbours: true},
 	{name: "cold-e", title: "YCSB E after a restart: the first 100 calls", state: cold, call: (*scanSide).workloadE, calls: 100, isYCSB: true},
-	{name: "e", title: "YCSB E", goal: 15, state: warm, call: (*scanSide).workloadE, isYCSB: true},
+	{name: "e", title: "YCSB E", state: warm, call: (*scanSide).workloadE, isYCSB: true},
 }
 
 func orderPrefix(customer int) string { return fmt.Sprintf("orders/%07d/", customer) }

@@ -116,14 +116,14 @@ func (s *scanSide) restart(ctx context.Context) error {
 	return retry(ctx, "PING", func(ctx context.Context) error { return s.redis.Ping(ctx).Err() })
 }
 
-// warmUp scans at random places. The baseline has only its block cache to fill, and its scans are slow, so it gets few.
+// warmUp scans at random places. If the names do not fit into their cache, scans stay slow, so it makes only a few.
 func (s *scanSide) warmUp(ctx context.Context) error {
 	call, keys := s.listShortRange, s.options.keys
 	if s.setup.isYCSB {
 		call, keys = s.workloadE, s.options.records
 	}
 	scans := max(keys/1000, 100)
-	if s.name == sideBefore || s.state == tight {
+	if s.state == tight {
 		scans = 100
 	}
 	for range scans {
@@ -186,7 +186,6 @@ func (s *scanSide) measure(ctx context.Context, r scanRow) (cost scanCost, err e
 	cost.numbers = n
 	for i := range s.nodes.Nodes {
 		_, page := s.nodes.HTTPGet(i, "/metrics")
-		// The baseline lacks this metric.
 		bytes, _ := cluster.MetricIn(page, "flotilla_name_cache_bytes")
 		cost.cachedNamesMB += bytes / 1e6
 	}
@@ -213,7 +212,7 @@ func (s *scanSide) readBeside(ctx context.Context) (time.Duration, error) {
 func buildScanner(harness rowHarness, side string) (path string, _ error) {
 	dir := filepath.Join(releases.Root(harness), "tests", "peers", "testdata", "scanner")
 	if side == sideBefore {
-		return baselineRelease().BuildProgram(harness, dir), nil
+		return latestRelease().BuildProgram(harness, dir), nil
 	}
 	path = filepath.Join(harness.TempDir(), "scanner")
 	command := exec.Command("go", "build", "-o", path, ".")

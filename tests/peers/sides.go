@@ -32,8 +32,8 @@ func runSideBySide(ctx context.Context, args []string) error {
 	var o sideOptions
 	flags := flag.NewFlagSet("side-by-side", flag.ContinueOnError)
 	flags.StringVar(&o.binary, "flotilla", "../../bin/test/flotilla", "the binary to measure")
-	flags.StringVar(&o.baseline, "before", "", "the binary to compare it with (default: "+baselineVersion+", built from git history without PGO)")
-	flags.StringVar(&o.rows, "rows", "*", "the rows to measure: names or patterns such as goal-*, separated by commas")
+	flags.StringVar(&o.baseline, "before", "", "the binary to compare it with (default: "+latestRelease().Version+", built from git history without PGO)")
+	flags.StringVar(&o.rows, "rows", "*", "the rows to measure: names or patterns such as gain-*, separated by commas")
 	flags.DurationVar(&o.warmUp, "warm-up", time.Second, "how long the load runs before the first round, once all callers have a response")
 	flags.DurationVar(&o.duration, "duration", 4*time.Second, "the duration of each round")
 	flags.IntVar(&o.rounds, "rounds", 3, "the number of rounds of each row; the results are the medians")

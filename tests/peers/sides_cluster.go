@@ -110,14 +110,10 @@ func (c *testCluster) checkSlotsAgree(ctx context.Context) error {
 	return nil
 }
 
-// groups returns the number of groups that the planner chooses for a cluster with little data; see decision 28. It is
-// only valid for an effective setup.
+// groups returns the number of groups that the planner chooses for a cluster with little data; see decision 28.
 func (s setup) groups() int {
 	const initialGroups = 4
-	switch {
-	case s.hasEightCores:
-		return 4 * s.nodes
-	case s.nodes <= initialGroups:
+	if s.nodes <= initialGroups {
 		return initialGroups
 	}
 	return 2 * s.nodes

@@ -20,10 +20,8 @@ const (
 type setup struct {
 	product         product
 	clusters, nodes int
-	// hasSlots selects --hash slots. Release 0.5.0 lacks that hash, and uses xxhash instead.
+	// hasSlots selects --hash slots instead of xxhash.
 	hasSlots bool
-	// hasEightCores selects the groups that the planner chooses for nodes with eight cores, instead of two.
-	hasEightCores bool
 }
 
 // mix is the percentage of requests that are writes.
@@ -41,12 +39,10 @@ type sideRow struct {
 	sides       [2]setup
 	clients     clients
 	mix         mix
-	// goal is the wanted ratio of two builds. It is 0 in the rows that compare two sizes.
-	goal float64
 }
 
-// noWorse is the goal of a load that must not become more expensive.
-const noWorse = 1.0
+// comparesBuilds reports whether the sides differ in their builds. Otherwise they differ in their sizes.
+func (r sideRow) comparesBuilds() bool { return r.sides[0].product != r.sides[1].product }
 
 // pipelineDepth is the number of commands in a pipeline.
 const pipelineDepth = 16
@@ -61,36 +57,33 @@ var (
 )
 
 // allRows returns the rows in the order of their measurement.
-func allRows() []sideRow { return inRunOrder(slices.Concat(goalRows(), scaleRows())) }
+func allRows() []sideRow { return inRunOrder(slices.Concat(gainRows(), scaleRows())) }
 
-// goalRows returns the rows that compare the baseline with the new build.
-func goalRows() []sideRow {
+// gainRows returns the rows that compare the baseline with the new build.
+func gainRows() []sideRow {
 	var rows []sideRow
-	add := func(name, title string, s setup, c clients, goals map[mix]float64) {
+	add := func(name, title string, s setup, c clients, furtherMixes ...mix) {
 		baseline, current := s, s
 		baseline.product, current.product = baselineBuild, newBuild
-		for m, goal := range goals {
-			r := newRow("goal-"+name, title, [2]setup{baseline, current}, c, m)
-			r.goal = goal
-			rows = append(rows, r)
+		for _, m := range append([]mix{onlyReads, onlyWrites}, furtherMixes...) {
+			rows = append(rows, newRow("gain-"+name, title, [2]setup{baseline, current}, c, m))
 		}
 	}
-	both := func(read, write float64) map[mix]float64 { return map[mix]float64{onlyReads: read, onlyWrites: write} }
 
 	three := setup{clusters: 1, nodes: 3}
-	add("redis", "3 nodes", three, clients{kind: plainClient, count: 64, depth: 1}, map[mix]float64{onlyReads: 1.8, tenthOfWrites: 1.4, onlyWrites: 1.1})
-	add("go96", "3 nodes", three, clients{kind: goClient, count: 96, callersEach: 1}, both(1.2, 1.2))
-	add("pipelines", "3 nodes", three, clients{kind: plainClient, count: 64, depth: pipelineDepth}, both(noWorse, noWorse))
-	add("go1024", "3 nodes", three, largeGoClients, both(noWorse, noWorse))
+	add("redis", "3 nodes", three, clients{kind: plainClient, count: 64, depth: 1}, tenthOfWrites)
+	add("go96", "3 nodes", three, clients{kind: goClient, count: 96, callersEach: 1})
+	add("pipelines", "3 nodes", three, clients{kind: plainClient, count: 64, depth: pipelineDepth})
+	add("go1024", "3 nodes", three, largeGoClients)
 
 	threeWithSlots := setup{clusters: 1, nodes: 3, hasSlots: true}
-	add("cluster", "3 nodes with slots", threeWithSlots, clients{kind: clusterClient, count: 64, depth: 1}, both(2.1, 1.7))
+	add("cluster", "3 nodes with slots", threeWithSlots, clients{kind: clusterClient, count: 64, depth: 1})
 
 	twelveWithSlots := setup{clusters: 1, nodes: 12, hasSlots: true}
-	add("12-cluster", "12 nodes with slots", twelveWithSlots, clusterCallers, both(1.7, 1.7))
-	add("12-cluster-pipelines", "12 nodes with slots", twelveWithSlots, clusterPipelines, both(1.7, 1.7))
+	add("12-cluster", "12 nodes with slots", twelveWithSlots, clusterCallers)
+	add("12-cluster-pipelines", "12 nodes with slots", twelveWithSlots, clusterPipelines)
 
-	add("12-go128", "12 nodes with the groups for 8 cores", setup{clusters: 1, nodes: 12, hasEightCores: true}, smallGoClients, both(1.2, 1.2))
+	add("12-go128", "12 nodes", setup{clusters: 1, nodes: 12}, smallGoClients)
 	return rows
 }
 

@@ -26,17 +26,6 @@ func (r rowResult) ratios() (median, lowest, highest float64) {
 	return medianOfValues(all), slices.Min(all), slices.Max(all)
 }
 
-// verdict says whether the row has reached its goal.
-func (r rowResult) verdict() string {
-	switch median, _, highest := r.ratios(); {
-	case median >= r.goal:
-		return "met"
-	case highest >= r.goal:
-		return "met in some rounds"
-	}
-	return "MISSED"
-}
-
 // medians formats the median of one number for both sides.
 func (r rowResult) medians(format string, number func(cost) float64) string {
 	var texts []string
@@ -57,10 +46,10 @@ func (r rowResult) cells() []string {
 		title += " (DISTURBED: leaders or shards changed)"
 	}
 	cells := []string{title, r.medians("%.1f", func(c cost) float64 { return c.cpuMicrosPerRequest })}
-	if median, lowest, highest := r.ratios(); r.goal == 0 {
-		cells = append(cells, fmt.Sprintf("%.0f %% (%.0f to %.0f)", 100*median, 100*lowest, 100*highest))
+	if median, lowest, highest := r.ratios(); r.comparesBuilds() {
+		cells = append(cells, fmt.Sprintf("%.2f (%.2f to %.2f)", median, lowest, highest))
 	} else {
-		cells = append(cells, fmt.Sprintf("%.2f (%.2f to %.2f)", median, lowest, highest), fmt.Sprintf("%.1f: %s", r.goal, r.verdict()))
+		cells = append(cells, fmt.Sprintf("%.0f %% (%.0f to %.0f)", 100*median, 100*lowest, 100*highest))
 	}
 	return append(cells,
 		r.medians("%.0f", func(c cost) float64 { return c.requestsPerSecond }),
@@ -71,19 +60,19 @@ func (r rowResult) cells() []string {
 // summary is the line that reports the row as soon as it is measured.
 func (r rowResult) summary() string { return r.name + " | " + strings.Join(r.cells(), " | ") }
 
-// printResults writes the table of goals and the table of efficiency in Markdown. It omits a table without rows.
+// printResults writes the table of gains and the table of efficiency in Markdown. It omits a table without rows.
 func printResults(out io.Writer, results []rowResult) {
-	var goals, scales [][]string
+	var gains, scales [][]string
 	for _, r := range results {
-		if r.goal == 0 {
-			scales = append(scales, r.cells())
+		if r.comparesBuilds() {
+			gains = append(gains, r.cells())
 		} else {
-			goals = append(goals, r.cells())
+			scales = append(scales, r.cells())
 		}
 	}
 	costColumns := []string{"requests/s", "read and write calls for a request", "servers' MB"}
-	printTable(out, "Goals. Each pair is: the baseline; the new build.",
-		append([]string{"load", "servers' CPU us for a request", "gain", "goal"}, costColumns...), goals)
+	printTable(out, "Gains. Each pair is: the baseline; the new build.",
+		append([]string{"load", "servers' CPU us for a request", "gain"}, costColumns...), gains)
 	printTable(out, "Efficiency. Each pair is: four clusters of 3 nodes; one of 12.",
 		append([]string{"load", "servers' CPU us for a request", "efficiency"}, costColumns...), scales)
 }

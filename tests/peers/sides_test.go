@@ -83,21 +83,20 @@ func TestTheTablesOfSides(t *testing.T) {
 	for _, micros := range [][2]float64{{100, 50}, {300, 100}, {450, 300}} {
 		rounds = append(rounds, [2]cost{{micros[0], 7, 5000, 200}, {micros[1], 4.5, 9000, 600}})
 	}
+	builds := [2]setup{{product: baselineBuild}, {product: newBuild}}
 	var out strings.Builder
 	printResults(&out, []rowResult{
-		{sideRow: sideRow{title: "a", goal: 2}, rounds: rounds},
+		{sideRow: sideRow{title: "a", sides: builds}, rounds: rounds},
 		{sideRow: sideRow{title: "b"}, rounds: [][2]cost{{{30, 1, 10, 1}, {120, 2, 20, 2}}}},
-		{sideRow: sideRow{title: "c", goal: 2.1}, rounds: rounds, isDisturbed: true},
-		{sideRow: sideRow{title: "d", goal: 3.1}, rounds: rounds},
+		{sideRow: sideRow{title: "c", sides: builds}, rounds: rounds, isDisturbed: true},
 	})
 	const want = `
-Goals. Each pair is: the baseline; the new build.
+Gains. Each pair is: the baseline; the new build.
 
-| load | servers' CPU us for a request | gain | goal | requests/s | read and write calls for a request | servers' MB |
-|---|---|---|---|---|---|---|
-| a | 300.0; 100.0 | 2.00 (1.50 to 3.00) | 2.0: met | 5000; 9000 | 7.00; 4.50 | 200; 600 |
-| c (DISTURBED: leaders or shards changed) | 300.0; 100.0 | 2.00 (1.50 to 3.00) | 2.1: met in some rounds | 5000; 9000 | 7.00; 4.50 | 200; 600 |
-| d | 300.0; 100.0 | 2.00 (1.50 to 3.00) | 3.1: MISSED | 5000; 9000 | 7.00; 4.50 | 200; 600 |
+| load | servers' CPU us for a request | gain | requests/s | read and write calls for a request | servers' MB |
+|---|---|---|---|---|---|
+| a | 300.0; 100.0 | 2.00 (1.50 to 3.00) | 5000; 9000 | 7.00; 4.50 | 200; 600 |
+| c (DISTURBED: leaders or shards changed) | 300.0; 100.0 | 2.00 (1.50 to 3.00) | 5000; 9000 | 7.00; 4.50 | 200; 600 |
 
 Efficiency. Each pair is: four clusters of 3 nodes; one of 12.
 

@@ -88,9 +88,6 @@ func (b *testbed) logf(format string, args ...any) {
 
 // provide returns the settled clusters of two sides. It stops all other clusters, because even idle ones use CPU time.
 func (b *testbed) provide(ctx context.Context, setups [2]setup) (sides [2][]*testCluster, err error) {
-	for i := range setups {
-		setups[i] = b.effective(setups[i])
-	}
 	for s := range b.running {
 		if !slices.Contains(setups[:], s) {
 			b.stop(s)
@@ -116,16 +113,6 @@ func (b *testbed) startAlone(start func()) {
 	b.starting.Lock()
 	defer b.starting.Unlock()
 	start()
-}
-
-// effective removes the choices that make no difference to a setup's build, so that more rows can share its clusters.
-func (b *testbed) effective(s setup) setup {
-	if b.builds[s.product].isBaselineRelease() {
-		s.hasSlots = false
-	} else {
-		s.hasEightCores = false
-	}
-	return s
 }
 
 func (b *testbed) stop(s setup) {

@@ -1,5 +1,5 @@
 // Scanner makes calls of the Go client for the sub-command scans. It is compiled with the client of each side, because
-// the client decides which requests a scan sends. So it may use only the API that release 0.5.0 has.
+// the client decides which requests a scan sends. So it may use only the API that the latest release has.
 //
 // Its argument is the addresses of the nodes. Each line of its input is a call, and it answers with a line that has the
 // number of keys or an error.
