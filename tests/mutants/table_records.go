@@ -11,6 +11,12 @@ func frozenConfigMutants() []*mutant {
 			killers: by("./"+topology, "TestRecordsOfARelease"),
 		},
 		{
+			name:    "zone-rule-of-orders-is-tuned",
+			breaks:  "every release accepts the same orders to move a replica",
+			changes: in(topology+"/order_zones.go", "const leaderZoneRank = -0.25", "const leaderZoneRank = 0"),
+			killers: by("./"+topology, "TestRecordsOfARelease"),
+		},
+		{
 			name:    "new-command-has-no-pinned-history",
 			breaks:  "a pinned history applies each kind of command",
 			changes: in(topology+"/codec_command.go", "case tagResumeMoves:", "case tagResumeMoves, 200:"),

@@ -57,6 +57,7 @@
 //     Nodes of neighbouring releases share one config group, so any change to the stored
 //     result of an entry needs a new feature level, even a change to the text of an
 //     event: see levels.go. TestRecordsOfARelease checks this.
+//   - Applying an entry builds no planner. If it needs one of the planner's rules, it has a frozen copy: see order_zones.go.
 //   - A published State is never modified.
 //   - An operation has an ID in the log before anything is sent. IDs only grow. An operation names the membership
 //     epoch or the shard generation that it was planned for, and is refused if that is outdated. So every step can

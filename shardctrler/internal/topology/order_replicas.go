@@ -165,7 +165,7 @@ func (c MoveReplica) check(s *State) error {
 		return Stalef("a replica of group %d is still moving from node %d to node %d: wait for it, or run `flotilla group unpin %d`",
 			g.ID, pending.From, pending.Node, g.ID)
 	}
-	return c.checkZones(newPlanner(s, Observed{}), g)
+	return c.checkZones(s, g)
 }
 
 // isTargetLeaving reports whether a pending operation removes the replica on the node To. Nothing can stop that anymore.
@@ -173,25 +173,6 @@ func (c MoveReplica) isTargetLeaving(s *State) bool {
 	pending, _ := s.PendingFor(c.Group)
 	change, isChange := pending.Body.(ChangeMembership)
 	return isChange && !hasVoter(Group{Members: change.Members}, c.To)
-}
-
-// checkZones refuses a move that the planner would have to undo for the sake of the zones.
-func (c MoveReplica) checkZones(p *planner, g Group) error {
-	var voters []ObservedMember
-	for _, m := range g.Members {
-		if !m.Learner {
-			voters = append(voters, ObservedMember{Member: m})
-		}
-	}
-	from, to := p.nodeUse(c.From).zone, p.nodeUse(c.To).zone
-	switch gain := p.zoneGain(voters, c.From, to); {
-	case gain >= 0:
-		return nil
-	case gain == -leaderZoneBonus:
-		return Stalef("node %d has the only replica of group %d in the leader-zone %q: choose a target in that zone", c.From, g.ID, from)
-	}
-	return Stalef("group %d would be spread over fewer zones, because node %d is in zone %q: choose a target in zone %q, "+
-		"or in one without a replica of the group", g.ID, c.To, to, from)
 }
 
 func (c MoveReplica) applyTo(d *draft) any {

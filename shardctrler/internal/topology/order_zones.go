@@ -1,0 +1,130 @@
+package topology
+
+import (
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// This file decides whether the zones allow a MoveReplica. All replicas must decide alike, so a change needs a new
+// feature level. That is why it repeats the planner's rules and numbers, which may change in any release.
+
+// zoneRule ranks zones as the location of a replica.
+type zoneRule struct {
+	leaderZone string
+	// mixed is true if some nodes have a zone and some have none.
+	mixed bool
+	// avoided is true if most nodes have a zone, and a group on those can survive the loss of any zone.
+	avoided bool
+}
+
+// leaderZoneRank is the rank of the leader-zone if it has no other replica of the group.
+const leaderZoneRank = -0.25
+
+func zoneRuleOf(s *State) zoneRule {
+	nodesByZone, withZone, placeable := make(map[string]int), 0, 0
+	for _, n := range nodesForZoneRule(s) {
+		nodesByZone[n.Zone]++
+	}
+	replicas, withoutZone := int(s.Policy.Replicas), nodesByZone[""]
+	for zone, n := range nodesByZone {
+		if zone != "" {
+			withZone += n
+			placeable += min(n, (replicas-1)/2)
+		}
+	}
+	return zoneRule{leaderZone: s.Policy.LeaderZone, mixed: withZone > 0 && withoutZone > 0, avoided: withZone > withoutZone && placeable >= replicas}
+}
+
+// rank is lower for a safer zone. The map has the number of the group's other voters in each zone.
+func (r zoneRule) rank(zone string, others map[string]int) float64 {
+	if zone != "" && zone == r.leaderZone && others[zone] == 0 {
+		return leaderZoneRank
+	}
+	if zone != "" || !r.mixed {
+		return float64(others[zone])
+	}
+	// A node without a zone may be in any.
+	fullest, all := 0, 0
+	for other, n := range others {
+		all += n
+		if other != "" {
+			fullest = max(fullest, n)
+		}
+	}
+	if r.avoided {
+		return float64(max(1, fullest, (all+1)/2)) - 0.5
+	}
+	return float64(fullest)
+}
+
+// nodesForZoneRule returns the nodes that keep their replicas. A node that is removed or drained does not. Nor does one
+// that has kept failing for the time replace-after, unless too few others remain.
+func nodesForZoneRule(s *State) []Node {
+	down, others := 0, 0
+	for _, n := range s.Nodes {
+		switch {
+		case n.State == shardmap.NodeRemoved:
+		case n.State != shardmap.NodeDown || s.maintenances.has(n.ID):
+			others++
+		case s.holdsData(n.ID):
+			down++
+		}
+	}
+	tooManyDown := down > max(1, (down+others)/3)
+	nodes := without(s.Nodes, func(n Node) bool {
+		isReplaced := n.State == shardmap.NodeDown && !s.maintenances.has(n.ID) && !tooManyDown && hasNoTimeLeft(s, n)
+		return n.State == shardmap.NodeRemoved || n.Drain || isReplaced
+	})
+	reliable := without(nodes, func(n Node) bool {
+		_, onProbation := s.probation(n.ID)
+		return onProbation
+	})
+	if tooManyDown || uint64(len(reliable)) < s.Policy.Replicas {
+		return nodes
+	}
+	return without(nodes, func(n Node) bool {
+		r, onProbation := s.probation(n.ID)
+		return onProbation && !s.maintenances.has(n.ID) && r.lastFailureAt()-r.Since >= s.Policy.replaceAfter().Milliseconds()
+	})
+}
+
+// hasNoTimeLeft reports whether a node that is down had used up the time replace-after when it fell silent. The time
+// since its first failure counts, if it is on probation and fell silent soon after its last one.
+func hasNoTimeLeft(s *State, n Node) bool {
+	const (
+		silenceUntilDownMs = 5_000
+		soonMs             = 60_000
+	)
+	r, onProbation := s.probation(n.ID)
+	silentSince := n.Since - silenceUntilDownMs
+	if !onProbation || silentSince-r.lastFailureAt() >= soonMs {
+		return s.Policy.replaceAfter() <= 0
+	}
+	failingFor := time.Duration(max(0, silentSince-r.Since)) * time.Millisecond
+	return (s.Policy.replaceAfter() - failingFor).Round(time.Second) <= 0
+}
+
+// checkZones refuses a move that the planner would have to undo for the sake of the zones.
+func (c MoveReplica) checkZones(s *State, g Group) error {
+	zoneOf := func(id raft.NodeID) string {
+		n, _ := s.node(id)
+		return n.Zone
+	}
+	others := make(map[string]int)
+	for _, m := range g.Members {
+		if !m.Learner && m.Node != c.From {
+			others[zoneOf(m.Node)]++
+		}
+	}
+	rule, from, to := zoneRuleOf(s), zoneOf(c.From), zoneOf(c.To)
+	switch gain := rule.rank(from, others) - rule.rank(to, others); {
+	case gain >= 0:
+		return nil
+	case gain == leaderZoneRank:
+		return Stalef("node %d has the only replica of group %d in the leader-zone %q: choose a target in that zone", c.From, g.ID, from)
+	}
+	return Stalef("group %d would be spread over fewer zones, because node %d is in zone %q: choose a target in zone %q, "+
+		"or in one without a replica of the group", g.ID, c.To, to, from)
+}
