@@ -24,69 +24,7 @@ func newStartCommand(g *globals) *cobra.Command {
 	return command
 }
 
-// newStart returns the start command and the function load, which completes the node's options from the flags and
-// from the files that the flags name.
-func newStart(g *globals) (command *cobra.Command, load func(*slog.Logger) (node.Options, error)) {
-	var (
-		options          node.Options
-		log              logFlags
-		insecure         bool
-		keyFile          string
-		respPasswordFile string
-		httpPasswordFile string
-		lifecycle        serve.Options
-		config           string
-		cores            string
-		restart          *restartCheck
-	)
-	load = func(logger *slog.Logger) (_ node.Options, err error) {
-		options.Logger = logger
-		for i, addr := range options.Join {
-			options.Join[i] = strings.TrimSpace(addr) // A configuration file may have "a, b".
-		}
-		if err := checkClusterName(options.ClusterName); err != nil {
-			return options, err
-		}
-		if err := deriveListenAddrs(&options); err != nil {
-			return options, usageError{err}
-		}
-		options.Millicores, err = parseCores(cores)
-		if err != nil {
-			return options, err
-		}
-		options.TLS = g.cluster.TLS
-		if options.TLS.Check() != nil {
-			return options, usageError{options.TLS.Check()}
-		}
-		options.GossipKey, err = readKey(keyFile)
-		if err != nil {
-			return options, err
-		}
-		for _, p := range []struct {
-			flag, file   string
-			exact, typed *string
-		}{
-			{"--resp-password-file", respPasswordFile, &options.RespPassword, &options.RespPasswordTyped},
-			{"--http-password-file", httpPasswordFile, &options.HTTPPassword, &options.HTTPPasswordTyped},
-		} {
-			if p.file == "" {
-				continue
-			}
-			secret, err := readPassword(options.Logger, p.flag, p.file)
-			if err != nil {
-				return options, err
-			}
-			*p.exact, *p.typed = secret.Exact, secret.Typed
-		}
-		if lifecycle.StopDelay < 0 {
-			return options, usagef("--stop-delay %v: want 0 or more", lifecycle.StopDelay)
-		}
-		return options, nil
-	}
-	command = &cobra.Command{
-		Use:   "start",
-		Short: "Run one node of a cluster",
-		Long: `Run one node in the foreground. To stop it, press Ctrl-C or send SIGTERM: it
+const startHelp = `Run one node in the foreground. To stop it, press Ctrl-C or send SIGTERM: it
 hands its leaderships over first, so that no request fails.
 
 To make a cluster, start all nodes with the gossip addresses of some others in
@@ -126,80 +64,160 @@ they have no password; HTTP clients never. Changed files are loaded without a
 restart. Gossip does not use TLS; encrypt it with --gossip-key-file.
 
 A node refuses to open a port to the network without TLS, or gossip without a
-key. On a network that you trust, --insecure allows it.`,
+key. On a network that you trust, --insecure allows it.`
+
+// starter holds the flags of the start command, and runs the node that they describe.
+type starter struct {
+	g                *globals
+	options          node.Options
+	log              logFlags
+	insecure         bool
+	keyFile          string
+	respPasswordFile string
+	httpPasswordFile string
+	lifecycle        serve.Options
+	config           string
+	cores            string
+	restart          *restartCheck
+}
+
+// newStart returns the start command and the function load, which completes the node's options from the flags and
+// from the files that the flags name.
+func newStart(g *globals) (command *cobra.Command, load func(*slog.Logger) (node.Options, error)) {
+	s := &starter{g: g}
+	command = &cobra.Command{
+		Use:   "start",
+		Short: "Run one node of a cluster",
+		Long:  startHelp,
 		Example: `  flotilla start --name n1 --data-dir /var/lib/flotilla/n1 --listen 127.0.0.1:7100 --join 127.0.0.1:7111
   flotilla start --name n2 --data-dir /var/lib/flotilla/n2 --listen 127.0.0.1:7110 --join 127.0.0.1:7101`,
-		Args: checkArgs,
-		PreRunE: func(c *cobra.Command, _ []string) error { // Cobra checks the required flags after this.
-			restart = newRestartCheck(c.Flags())
-			if config == "" {
-				return nil
-			}
-			return applyConfig(c.Flags(), config)
-		},
-		RunE: func(c *cobra.Command, _ []string) (err error) {
-			logger, err := log.logger(c.ErrOrStderr())
-			if err != nil {
-				return err
-			}
-			options.Logger = logger.With("node", options.Name)
-			defer func() {
-				if err != nil && log.format == "json" && !errors.As(err, new(usageError)) {
-					options.Logger.Error("the node has stopped", "error", admin.OneLine(err)) // Programs that read JSON look only at the log.
-					err = errSilent
-				}
-			}()
-			warnOfServerSettings(options.Logger, c.Flags())
-			if _, err := load(options.Logger); err != nil {
-				return err
-			}
-			if err := checkExposure(c.Context(), &options, insecure); err != nil {
-				return err
-			}
-			if err := devcluster.KeepDataDir(options.DataDir); err != nil {
-				return err
-			}
-			tuneRuntime(c.Context(), options.Memory).describeCPU(&options)
-			restart.attach(&options, config, keyFile, respPasswordFile, httpPasswordFile)
-			return serve.Run(c.Context(), c.OutOrStdout(), options, lifecycle)
-		},
+		Args:    checkArgs,
+		PreRunE: s.readConfig, // Cobra checks the required flags after this.
+		RunE:    s.run,
 	}
+	s.addFlags(command)
+	return command, s.load
+}
+
+func (s *starter) addFlags(command *cobra.Command) {
 	flags := command.Flags()
-	flags.StringVar(&config, "config", "", "`FILE` that sets these flags, with lines NAME = VALUE")
-	flags.StringVar(&options.Name, "name", "", "`NAME` of the node, unique in the cluster (required)")
-	flags.StringVar(&options.DataDir, "data-dir", "", "`DIR` for the node's data (required)")
-	flags.StringVar(&options.Listen, "listen", "", "`HOST:PORT` for gRPC, used by nodes and clients (required)")
-	flags.StringVar(&options.GossipListen, "gossip-listen", "", "`HOST:PORT` for gossip (default: port of --listen + 1)")
-	flags.StringVar(&options.RespListen, "resp-listen", "", "`HOST:PORT` for Redis clients (default: port of --listen + 2)")
-	flags.StringVar(&options.HTTPListen, "http-listen", "", "`HOST:PORT` for the web page, metrics and health checks (default: port of --listen + 3)")
-	flags.StringVar(&options.EtcdListen, "etcd-listen", "", "`HOST:PORT` for etcd clients (default: closed)")
-	flags.StringVar(&options.EtcdAdvertise, "etcd-advertise", "",
+	flags.StringVar(&s.config, "config", "", "`FILE` that sets these flags, with lines NAME = VALUE")
+	flags.StringVar(&s.options.Name, "name", "", "`NAME` of the node, unique in the cluster (required)")
+	flags.StringVar(&s.options.DataDir, "data-dir", "", "`DIR` for the node's data (required)")
+	flags.StringVar(&s.options.Listen, "listen", "", "`HOST:PORT` for gRPC, used by nodes and clients (required)")
+	flags.StringVar(&s.options.GossipListen, "gossip-listen", "", "`HOST:PORT` for gossip (default: port of --listen + 1)")
+	flags.StringVar(&s.options.RespListen, "resp-listen", "", "`HOST:PORT` for Redis clients (default: port of --listen + 2)")
+	flags.StringVar(&s.options.HTTPListen, "http-listen", "", "`HOST:PORT` for the web page, metrics and health checks (default: port of --listen + 3)")
+	flags.StringVar(&s.options.EtcdListen, "etcd-listen", "", "`HOST:PORT` for etcd clients (default: closed)")
+	flags.StringVar(&s.options.EtcdAdvertise, "etcd-advertise", "",
 		"`HOST:PORT` at which etcd clients reach this node (default: the advertised host, with the etcd port)")
-	flags.StringVar(&options.Advertise, "advertise", "", "`HOST` that others use to connect to this node (default: host of --listen)")
-	flags.StringVar(&options.RespAdvertise, "resp-advertise", "",
+	flags.StringVar(&s.options.Advertise, "advertise", "", "`HOST` that others use to connect to this node (default: host of --listen)")
+	flags.StringVar(&s.options.RespAdvertise, "resp-advertise", "",
 		"`HOST[:PORT]` for Redis clients behind NAT, with the finder port 2 above it (default: as --advertise)")
-	flags.StringSliceVar(&options.Join, "join", nil, "gossip addresses of other nodes, `HOST:PORT[,...]`; retried until one responds")
-	addClusterNameFlag(flags, &options.ClusterName, "`NAME` of the cluster; a new node joins no cluster with another name")
-	flags.StringVar(&options.Zone, "zone", "", "name of the failure zone, such as a rack; the replicas of a group are spread over zones")
-	flags.StringVar(&keyFile, "gossip-key-file", "", "`FILE` with the key that encrypts gossip: 16, 24 or 32 bytes, the same on all nodes")
-	flags.StringVar(&options.RespPassword, "resp-password", "", "password for Redis clients (AUTH, HELLO); visible to other users of this machine, so prefer --resp-password-file")
-	flags.StringVar(&respPasswordFile, "resp-password-file", "", "`FILE` with the password for Redis clients")
+	flags.StringSliceVar(&s.options.Join, "join", nil, "gossip addresses of other nodes, `HOST:PORT[,...]`; retried until one responds")
+	addClusterNameFlag(flags, &s.options.ClusterName, "`NAME` of the cluster; a new node joins no cluster with another name")
+	flags.StringVar(&s.options.Zone, "zone", "", "name of the failure zone, such as a rack; the replicas of a group are spread over zones")
+	flags.StringVar(&s.keyFile, "gossip-key-file", "", "`FILE` with the key that encrypts gossip: 16, 24 or 32 bytes, the same on all nodes")
+	flags.StringVar(&s.options.RespPassword, "resp-password", "", "password for Redis clients (AUTH, HELLO); visible to other users of this machine, so prefer --resp-password-file")
+	flags.StringVar(&s.respPasswordFile, "resp-password-file", "", "`FILE` with the password for Redis clients")
 	command.MarkFlagsMutuallyExclusive("resp-password", "resp-password-file")
-	flags.StringVar(&httpPasswordFile, "http-password-file", "", "`FILE` with the password for the HTTP port; metrics and health checks need none")
-	flags.BoolVar(&options.Pprof, "pprof", false, "serve Go profiles at /debug/pprof on the HTTP port")
-	flags.BoolVar(&insecure, "insecure", false, "allow ports that are open to the network without TLS or gossip key")
-	flags.DurationVar(&lifecycle.StopDelay, "stop-delay", 0, "on SIGTERM, serve for this long before stopping, while /readyz already fails; load balancers need it to send new connections elsewhere")
-	flags.BoolVar(&lifecycle.Rejoin, "rejoin", false, "if an operator has removed this node from the cluster, delete its data and join as a new node")
-	addMemoryFlag(flags, &options.Memory)
-	flags.StringVar(&cores, "cores", os.Getenv("FLOTILLA_CORES"),
+	flags.StringVar(&s.httpPasswordFile, "http-password-file", "", "`FILE` with the password for the HTTP port; metrics and health checks need none")
+	flags.BoolVar(&s.options.Pprof, "pprof", false, "serve Go profiles at /debug/pprof on the HTTP port")
+	flags.BoolVar(&s.insecure, "insecure", false, "allow ports that are open to the network without TLS or gossip key")
+	flags.DurationVar(&s.lifecycle.StopDelay, "stop-delay", 0, "on SIGTERM, serve for this long before stopping, while /readyz already fails; load balancers need it to send new connections elsewhere")
+	flags.BoolVar(&s.lifecycle.Rejoin, "rejoin", false, "if an operator has removed this node from the cluster, delete its data and join as a new node")
+	addMemoryFlag(flags, &s.options.Memory)
+	flags.StringVar(&s.cores, "cores", os.Getenv("FLOTILLA_CORES"),
 		"plan with at most `N` cores for this node, such as 4, 0.5 or 500m (env FLOTILLA_CORES; default: the container's limit)")
-	log.add(flags, "info")
+	s.log.add(flags, "info")
 	for _, name := range []string{"name", "data-dir", "listen"} {
 		if err := command.MarkFlagRequired(name); err != nil {
 			panic(err) // One of the names above is misspelled.
 		}
 	}
-	return command, load
+}
+
+// readConfig sets the flags that the configuration file names.
+func (s *starter) readConfig(c *cobra.Command, _ []string) error {
+	s.restart = newRestartCheck(c.Flags())
+	if s.config == "" {
+		return nil
+	}
+	return applyConfig(c.Flags(), s.config)
+}
+
+// load checks the flags, and completes the node's options.
+func (s *starter) load(logger *slog.Logger) (_ node.Options, err error) {
+	s.options.Logger = logger
+	for i, addr := range s.options.Join {
+		s.options.Join[i] = strings.TrimSpace(addr) // A configuration file may have "a, b".
+	}
+	if err := checkClusterName(s.options.ClusterName); err != nil {
+		return s.options, err
+	}
+	if err := deriveListenAddrs(&s.options); err != nil {
+		return s.options, usageError{err}
+	}
+	s.options.Millicores, err = parseCores(s.cores)
+	if err != nil {
+		return s.options, err
+	}
+	s.options.TLS = s.g.cluster.TLS
+	if s.options.TLS.Check() != nil {
+		return s.options, usageError{s.options.TLS.Check()}
+	}
+	s.options.GossipKey, err = readKey(s.keyFile)
+	if err != nil {
+		return s.options, err
+	}
+	for _, p := range []struct {
+		flag, file   string
+		exact, typed *string
+	}{
+		{"--resp-password-file", s.respPasswordFile, &s.options.RespPassword, &s.options.RespPasswordTyped},
+		{"--http-password-file", s.httpPasswordFile, &s.options.HTTPPassword, &s.options.HTTPPasswordTyped},
+	} {
+		if p.file == "" {
+			continue
+		}
+		secret, err := readPassword(s.options.Logger, p.flag, p.file)
+		if err != nil {
+			return s.options, err
+		}
+		*p.exact, *p.typed = secret.Exact, secret.Typed
+	}
+	if s.lifecycle.StopDelay < 0 {
+		return s.options, usagef("--stop-delay %v: want 0 or more", s.lifecycle.StopDelay)
+	}
+	return s.options, nil
+}
+
+// run runs the node until it stops.
+func (s *starter) run(c *cobra.Command, _ []string) (err error) {
+	logger, err := s.log.logger(c.ErrOrStderr())
+	if err != nil {
+		return err
+	}
+	s.options.Logger = logger.With("node", s.options.Name)
+	defer func() {
+		if err != nil && s.log.format == "json" && !errors.As(err, new(usageError)) {
+			s.options.Logger.Error("the node has stopped", "error", admin.OneLine(err)) // Programs that read JSON look only at the log.
+			err = errSilent
+		}
+	}()
+	warnOfServerSettings(s.options.Logger, c.Flags())
+	if _, err := s.load(s.options.Logger); err != nil {
+		return err
+	}
+	if err := checkExposure(c.Context(), &s.options, s.insecure); err != nil {
+		return err
+	}
+	if err := devcluster.KeepDataDir(s.options.DataDir); err != nil {
+		return err
+	}
+	tuneRuntime(c.Context(), s.options.Memory).describeCPU(&s.options)
+	s.restart.attach(&s.options, s.config, s.keyFile, s.respPasswordFile, s.httpPasswordFile)
+	return serve.Run(c.Context(), c.OutOrStdout(), s.options, s.lifecycle)
 }
 
 // deriveListenAddrs fills in the listen addresses that were not given, based on --listen.
