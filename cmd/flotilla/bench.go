@@ -84,7 +84,7 @@ paused, and counts increments that failed, were lost, or were applied twice.`,
 
 func (o *benchOptions) run(ctx context.Context, out, progress io.Writer) error {
 	if err := o.Check(); err != nil {
-		return usageError{err}
+		return newUsageError(err)
 	}
 	o.Seed = uint64(time.Now().UnixNano())
 	switch {
@@ -108,7 +108,7 @@ func (o *benchOptions) run(ctx context.Context, out, progress io.Writer) error {
 	warnOfClientZone(progress, c.Map())
 	if o.Txn > 0 {
 		if err := o.SpreadOver(c.Map().Sharding()); err != nil {
-			return usageError{err}
+			return newUsageError(err)
 		}
 	}
 	if err := o.refuseForeignKeys(ctx, c); err != nil {

@@ -119,7 +119,7 @@ func (o *checkOptions) run(ctx context.Context, out, stderr io.Writer) error {
 // completeOptions validates the flags, and derives the remaining fields of the plan from them.
 func (o *checkOptions) completeOptions() error {
 	if err := o.Check(); err != nil {
-		return usageError{err}
+		return newUsageError(err)
 	}
 	if o.searchMax <= 0 {
 		return usagef("--search %v: want more than 0", o.searchMax)

@@ -58,10 +58,10 @@ writes them 200 times a second. It prints the results every 10 seconds.`,
 			warnOfServerSettings(logger, c.Flags())
 			o.IsFlagSet = c.Flags().Changed
 			if err := o.check(); err != nil {
-				return usageError{err}
+				return newUsageError(err)
 			}
 			if err := o.resolveEtcd(c.Context()); err != nil {
-				return usageError{err}
+				return newUsageError(err)
 			}
 			if err := refuseTLSFlags(c.Flags()); err != nil {
 				return err

@@ -65,7 +65,7 @@ see "flotilla node maintain".`,
 			state = "is no longer being drained"
 			// Below feature level 6 the copies go on, so there is nothing to wait for.
 			if m.Level >= levels.Level6 {
-				g.pursueEndOfCopies(copiesOfDrain(nodes))
+				pursueEndOfCopies(g, copiesOfDrain(nodes))
 			}
 		} else {
 			g.pursue(goal.Drained(ids...))
@@ -92,7 +92,7 @@ func copiesOfDrain(nodes []*flotillav1.Node) func(*flotillav1.Group, *flotillav1
 }
 
 // pursueEndOfCopies makes --wait wait for the selected learners among those that exist right after the order.
-func (g *globals) pursueEndOfCopies(isSelected func(*flotillav1.Group, *flotillav1.GroupMember) bool) {
+func pursueEndOfCopies(g *globals, isSelected func(*flotillav1.Group, *flotillav1.GroupMember) bool) {
 	g.order.await = func(ctx context.Context, stderr io.Writer) error {
 		m, err := g.cluster.Map(ctx)
 		if err != nil {

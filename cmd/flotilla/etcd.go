@@ -38,7 +38,7 @@ These commands need a user without restrictions.`,
 
 // withEtcdClient calls the function run with a key-value client. If a right is missing, the error says which rights
 // the etcd commands need.
-func (g *globals) withEtcdClient(ctx context.Context, run func(context.Context, *client.Client) error) error {
+func withEtcdClient(ctx context.Context, g *globals, run func(context.Context, *client.Client) error) error {
 	c, err := g.cluster.NewKV(client.Options{Timeout: dataTimeoutDefault})
 	if err != nil {
 		return err
@@ -68,7 +68,7 @@ func withoutCode(err error) error {
 func etcdNames(args []string) ([]string, error) {
 	for _, name := range args {
 		if err := store.CheckName(name); err != nil {
-			return nil, usageError{err}
+			return nil, newUsageError(err)
 		}
 	}
 	return slices.Compact(slices.Sorted(slices.Values(args))), nil
@@ -191,8 +191,8 @@ func (l *etcdLimits) read(c *cobra.Command) (store.Settings, error) {
 }
 
 // withClientFor is like withEtcdClient, but refuses settings for which the cluster's feature level is too low.
-func (g *globals) withClientFor(ctx context.Context, s store.Settings, run func(context.Context, *client.Client) error) error {
-	return g.withEtcdClient(ctx, func(ctx context.Context, c *client.Client) error {
+func withClientFor(ctx context.Context, g *globals, s store.Settings, run func(context.Context, *client.Client) error) error {
+	return withEtcdClient(ctx, g, func(ctx context.Context, c *client.Client) error {
 		m, err := c.WaitMap(ctx)
 		if err != nil {
 			return err
@@ -234,7 +234,7 @@ etcds. For read-only access, run:
 		if err != nil {
 			return err
 		}
-		return g.withClientFor(cmd.Context(), settings, func(ctx context.Context, c *client.Client) error {
+		return withClientFor(cmd.Context(), g, settings, func(ctx context.Context, c *client.Client) error {
 			created, err := eachEtcd(c, names, func(e virtual.Etcd) (*store.Info, error) {
 				info, err := virtual.Call(ctx, e, store.Create, &store.Creation{Settings: settings})
 				if status.Code(err) == codes.AlreadyExists {
@@ -331,7 +331,7 @@ func listEtcds(ctx context.Context, g *globals, args []string) (etcds []etcdJSON
 	if err != nil {
 		return nil, err
 	}
-	err = g.withEtcdClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
+	err = withEtcdClient(ctx, g, func(ctx context.Context, c *client.Client) (err error) {
 		if len(args) == 0 {
 			if names, err = scanEtcds(ctx, c); err != nil {
 				return err
@@ -416,7 +416,7 @@ full already. Older revisions are then gone for good.`,
 		if err != nil {
 			return err
 		}
-		return g.withClientFor(cmd.Context(), settings, func(ctx context.Context, c *client.Client) error {
+		return withClientFor(cmd.Context(), g, settings, func(ctx context.Context, c *client.Client) error {
 			changed, err := eachEtcd(c, names, func(e virtual.Etcd) (*store.Info, error) {
 				return virtual.Call(ctx, e, store.Configure, &settings)
 			})
@@ -449,7 +449,7 @@ default is created again, empty, when a client uses it.`,
 		if err != nil {
 			return err
 		}
-		return g.withEtcdClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+		return withEtcdClient(cmd.Context(), g, func(ctx context.Context, c *client.Client) error {
 			deleted, err := deleteEtcds(ctx, c, names, *acceptLoss)
 			if len(deleted) == 0 {
 				return err

@@ -59,7 +59,7 @@ the etcd is removed again.`,
 				path, report.CountWithNoun(file.UnappliedWrites, "write"))
 		}
 		file.Revision += int64(bump)
-		return g.withClientFor(cmd.Context(), settings, func(ctx context.Context, c *client.Client) error {
+		return withClientFor(cmd.Context(), g, settings, func(ctx context.Context, c *client.Client) error {
 			info, err := file.Load(ctx, virtual.Etcd{Cluster: c, Name: name}, settings)
 			if errors.Is(err, rpctypes.ErrGRPCNoSpace) {
 				err = fmt.Errorf("%w: raise --max-bytes, or see flotilla status if a disk is full", err)

@@ -79,7 +79,7 @@ func parseCall(database int, args []string) (access.Call, error) {
 	case strings.EqualFold(args[0], "flotilla"):
 		return call, usagef("want flotilla status, flotilla change, flotilla backup or flotilla restore")
 	}
-	return call, usageError{errors.New(report.Printable(err.Error()))}
+	return call, newUsageError(errors.New(report.Printable(err.Error())))
 }
 
 // verdictJSON says whether a user may run a command.

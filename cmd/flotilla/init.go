@@ -52,11 +52,11 @@ It fails if that cluster has another name than --cluster-name.`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if err := checkInit(request); err != nil {
-				return usageError{err}
+				return newUsageError(err)
 			}
 			sharding, err := parseSharding(hashName, int(request.Shards))
 			if err != nil {
-				return usageError{err}
+				return newUsageError(err)
 			}
 			if sharding.Hash == shardmap.Slots {
 				request.Shards, request.SlotShards = 0, request.Shards

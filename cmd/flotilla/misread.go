@@ -57,7 +57,7 @@ func serverWarnings(flags *pflag.FlagSet, machineCores int) (warnings []string) 
 	if limit, err := strconv.ParseUint(os.Getenv("GOMEMLIMIT"), 10, 64); err == nil && limit < admit.BytesMin/4 {
 		warn("GOMEMLIMIT=%d has no unit and means bytes, so the node collects garbage all the time: write a size such as 2GiB, or remove it", limit)
 	}
-	if text := os.Getenv(usageStatusEnv); text != "" && exitStatus(exitUsage) == exitUsage {
+	if text := os.Getenv(usageStatusEnv); text != "" && usageStatus() == 0 {
 		warn("%s=%q is ignored: want a number from 3 to 255", usageStatusEnv, text)
 	}
 	return warnings

@@ -32,7 +32,7 @@ func (f *redisFlags) givenFlags(c *cobra.Command) string {
 func (f *redisFlags) server(url string) (remote.Server, error) {
 	s, err := remote.ParseURL(url)
 	if err != nil {
-		return s, usageError{err}
+		return s, newUsageError(err)
 	}
 	return f.withCredentials(s)
 }

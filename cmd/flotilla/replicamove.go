@@ -79,7 +79,7 @@ has not moved yet, its copy ends, and the replica stays where it is.`,
 		if err != nil {
 			return err
 		}
-		g.pursueEndOfCopies(copyOfPin(config.Pins, group))
+		pursueEndOfCopies(g, copyOfPin(config.Pins, group))
 		r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_UnpinReplicas{UnpinReplicas: group}, DryRun: *dryRun}
 		return changeCluster(c, g, r, func(*flotillav1.ChangeClusterResponse) string {
 			return fmt.Sprintf("the replicas of group %d are unpinned: the planner may move them", group)

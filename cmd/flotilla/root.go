@@ -23,24 +23,29 @@ const (
 	exitUsage = 2
 )
 
-// usageStatusEnv is the environment variable that replaces exitUsage with a status from 3 to 255. Go also exits with
-// 2 after a panic or a fatal error. A service manager needs to tell the two apart, so that it restarts a crashed
-// node but not a misconfigured one.
+// usageStatusEnv is the environment variable that replaces the exit status 2 of a usage error with one from 3 to 255.
+// Go also exits with 2 after a panic or a fatal error. A service manager needs to tell the two apart, so that it
+// restarts a crashed node but not a misconfigured one.
 const usageStatusEnv = "FLOTILLA_USAGE_STATUS"
+
+// usageStatus returns the status that usageStatusEnv names, or 0 if it names no valid one.
+func usageStatus() int {
+	status, err := strconv.ParseUint(os.Getenv(usageStatusEnv), 10, 8)
+	if err != nil || status < 3 {
+		return 0
+	}
+	return int(status)
+}
 
 // exitStatus returns the status with which the process ends.
 func exitStatus(code int) int {
 	if code != exitUsage {
 		return code
 	}
-	usageStatus, err := strconv.ParseUint(os.Getenv(usageStatusEnv), 10, 8)
-	if err != nil || usageStatus <= exitUsage {
-		return code
-	}
-	return int(usageStatus)
+	return cmp.Or(usageStatus(), code)
 }
 
-// errSilent makes the command exit with exitFailed and print nothing more.
+// errSilent makes the command exit with status 1 and print nothing more.
 var errSilent = errors.New("failed")
 
 // run executes one command line and returns its exit code.

@@ -156,7 +156,7 @@ func (s *starter) load(logger *slog.Logger) (_ node.Options, err error) {
 		return s.options, err
 	}
 	if err := deriveListenAddrs(&s.options); err != nil {
-		return s.options, usageError{err}
+		return s.options, newUsageError(err)
 	}
 	s.options.Millicores, err = parseCores(s.cores)
 	if err != nil {
@@ -164,7 +164,7 @@ func (s *starter) load(logger *slog.Logger) (_ node.Options, err error) {
 	}
 	s.options.TLS = s.g.cluster.TLS
 	if s.options.TLS.Check() != nil {
-		return s.options, usageError{s.options.TLS.Check()}
+		return s.options, newUsageError(s.options.TLS.Check())
 	}
 	s.options.GossipKey, err = readKey(s.keyFile)
 	if err != nil {

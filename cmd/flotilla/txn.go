@@ -46,7 +46,7 @@ VALUE extends to the end of the argument and may contain spaces.`,
 	}, func(ctx context.Context, c *client.Client, out io.Writer, args []string) error {
 		t, err := parseTxn(c, d.keys, conditions, args, elseOps)
 		if err != nil {
-			return usageError{err}
+			return newUsageError(err)
 		}
 		if allOrNothing {
 			t.AllOrNothing()

@@ -16,11 +16,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 )
 
-// usageError marks an error in the command line, which makes the process exit with exitUsage.
+// usageError marks an error in the command line, which makes the process exit with status 2.
 type usageError struct{ error }
 
+// newUsageError marks err as an error in the command line.
+func newUsageError(err error) error { return usageError{err} }
+
 func usagef(format string, args ...any) error {
-	return usageError{fmt.Errorf(format, args...)}
+	return newUsageError(fmt.Errorf(format, args...))
 }
 
 // checkArgs compares the number of arguments with the command's usage line. In that line, [BRACKETS] mark an
@@ -97,7 +100,7 @@ func flagError(c *cobra.Command, err error) error {
 	if match := negativeNumberError.FindStringSubmatch(err.Error()); match != nil {
 		return usagef("%s was read as a flag: write -- before a negative number, such as -- %[1]s", match[1])
 	}
-	return usageError{err}
+	return newUsageError(err)
 }
 
 // daysOrWeeks matches durations in units that flags do not take.
