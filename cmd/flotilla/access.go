@@ -13,13 +13,14 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/ops/rights"
 )
 
-func newAccessCommand(g *globals) *cobra.Command {
-	status := withOutput(g, &cobra.Command{
+func newAccessCommand(g *cli.Globals) *cobra.Command {
+	status := cli.WithOutput(g, &cobra.Command{
 		Use:   "status",
 		Short: "Show whether rights are enforced, and who is or would be refused",
 		Long: `Show whether rights are enforced, which clients of the last seven days would be
@@ -30,20 +31,20 @@ work as default without a password. Their keys are not recorded, so check the
 rules for keys with "flotilla explain access". -o json lists all recorded clients
 and all refusals that the nodes remember.`,
 	}, getAccess, func(a accessJSON) accessJSON { return a }, printAccess)
-	return newParentCommand("access", "Check and enforce the rights of clients",
+	return cli.NewParentCommand("access", "Check and enforce the rights of clients",
 		`The rules of a user apply as soon as it exists. Until rights are enforced, a
 certificate without a user may still do everything.`,
-		status, asOrder(g, newEnforceCommand(g), untilConfirmed), asOrder(g, newDismissCommand(g), alwaysWaits))
+		status, cli.AsOrder(g, newEnforceCommand(g), untilConfirmed), cli.AsOrder(g, newDismissCommand(g), cli.AlwaysWaits))
 }
 
-func newDismissCommand(g *globals) *cobra.Command {
+func newDismissCommand(g *cli.Globals) *cobra.Command {
 	return &cobra.Command{
 		Use:   "dismiss",
 		Short: "End the warning that a restore or a take-over has left out users",
 		Long: `If a cluster gets the keys of another one but not its rights, "flotilla status" warns
 until you set a user, and enforce rights if the other one did. This command ends that
 warning, and changes no rights.`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			change := &flotillav1.ChangeAccessRequest_MissingRights{MissingRights: new(flotillav1.MissingRights)}
 			if _, err := changeAccess(c.Context(), g, &flotillav1.ChangeAccessRequest{Change: change}); err != nil {
@@ -90,22 +91,22 @@ type refusalJSON struct {
 	Client       string `json:"client"`
 }
 
-func getAccess(ctx context.Context, g *globals, _ []string) (accessJSON, error) {
-	r, err := admin.CallAccess(ctx, &g.cluster, flotillav1.AccessClient.GetAccessRecord, &flotillav1.GetAccessRecordRequest{Clients: true})
+func getAccess(ctx context.Context, g *cli.Globals, _ []string) (accessJSON, error) {
+	r, err := admin.CallAccess(ctx, &g.Cluster, flotillav1.AccessClient.GetAccessRecord, &flotillav1.GetAccessRecordRequest{Clients: true})
 	if err != nil {
 		return accessJSON{}, err
 	}
 	timeText := func(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 	return accessJSON{
 		Enforced: r.Enforced, TLS: r.Tls, ClientsSince: timeText(time.UnixMilli(r.ClientsSinceMs)),
-		SilentNodes: report.ConvertAll(r.SilentNodes, plainText), Warnings: report.ConvertAll(r.Warnings, plainText),
-		OutdatedNodes: report.ConvertAll(r.OutdatedNodes, plainText),
+		SilentNodes: report.ConvertAll(r.SilentNodes, cli.PlainText), Warnings: report.ConvertAll(r.Warnings, cli.PlainText),
+		OutdatedNodes: report.ConvertAll(r.OutdatedNodes, cli.PlainText),
 		Clients: report.ConvertAll(r.Clients, func(c *flotillav1.SeenClient) clientJSON {
-			return clientJSON{Name: string(c.Name), Port: c.Door, Host: c.Host, Needs: report.ConvertAll(c.Needs, plainText), Last: timeText(time.UnixMilli(c.LastMs)), Problem: c.Problem}
+			return clientJSON{Name: string(c.Name), Port: c.Door, Host: c.Host, Needs: report.ConvertAll(c.Needs, cli.PlainText), Last: timeText(time.UnixMilli(c.LastMs)), Problem: c.Problem}
 		}),
 		Refusals: report.ConvertAll(r.Refusals, func(r *flotillav1.Refusal) refusalJSON {
 			return refusalJSON{Last: timeText(time.Unix(0, r.LastNs)), Count: r.Count, Node: r.Node, User: string(r.User), Reason: r.Reason,
-				Object: string(r.Object), ObjectBase64: base64IfBinary(string(r.Object)), Context: r.Context, Client: string(r.Client)}
+				Object: string(r.Object), ObjectBase64: cli.Base64IfBinary(string(r.Object)), Context: r.Context, Client: string(r.Client)}
 		}),
 	}, nil
 }
@@ -117,11 +118,11 @@ func (a accessJSON) refusedClients() []clientJSON {
 
 // withoutOptionalProblems drops the refused clients that lack only rights that their backups or restores can do without.
 // Nodes up to release 0.7.0 record such rights as needed. If the users cannot be read, it drops none.
-func withoutOptionalProblems(ctx context.Context, g *globals, refused []clientJSON) []clientJSON {
+func withoutOptionalProblems(ctx context.Context, g *cli.Globals, refused []clientJSON) []clientJSON {
 	if !slices.ContainsFunc(refused, clientJSON.usesBackups) {
 		return refused
 	}
-	response, _ := admin.CallAccess(rights.Optional(ctx), &g.cluster, flotillav1.AccessClient.GetUsers, new(flotillav1.GetUsersRequest))
+	response, _ := admin.CallAccess(rights.Optional(ctx), &g.Cluster, flotillav1.AccessClient.GetUsers, new(flotillav1.GetUsersRequest))
 	users := rights.UsersOf(response)
 	return slices.DeleteFunc(refused, func(c clientJSON) bool {
 		i := slices.IndexFunc(users, func(u rights.User) bool { return u.Name == c.Name && !u.IsUnchanged })
@@ -149,13 +150,13 @@ func printAccess(out io.Writer, a accessJSON) error {
 		return err
 	}
 	fmt.Fprintln(out, "\nlatest refusals:")
-	t := newTable(out, "time", "count", "node", "user", "reason", "object", "context", "from")
+	t := cli.NewTable(out, "time", "count", "node", "user", "reason", "object", "context", "from")
 	for _, r := range a.Refusals[:min(len(a.Refusals), refusalsShownMax)] {
 		_, from, _ := strings.Cut(r.Client, "addr=")
 		from, _, _ = strings.Cut(from, " ")
-		t.row(r.Last, r.Count, r.Node, cmp.Or(r.User, "-"), r.Reason, report.PrintableKey(r.Object), r.Context, cmp.Or(from, "-"))
+		t.Row(r.Last, r.Count, r.Node, cmp.Or(r.User, "-"), r.Reason, report.PrintableKey(r.Object), r.Context, cmp.Or(from, "-"))
 	}
-	return t.flush()
+	return t.Flush()
 }
 
 // printClients prints the clients that are or would be refused, and warns if the list may be incomplete.
@@ -169,11 +170,11 @@ func printClients(out io.Writer, a accessJSON) error {
 	}
 	if len(refused) > 0 {
 		fmt.Fprintln(out)
-		t := newTable(out, "client", "port", "host", "last seen", "needs", "problem")
+		t := cli.NewTable(out, "client", "port", "host", "last seen", "needs", "problem")
 		for _, c := range refused {
-			t.row(cmp.Or(c.Name, "-"), c.Port, c.Host, c.Last, strings.Join(c.Needs, " "), c.Problem)
+			t.Row(cmp.Or(c.Name, "-"), c.Port, c.Host, c.Last, strings.Join(c.Needs, " "), c.Problem)
 		}
-		if err := t.flush(); err != nil {
+		if err := t.Flush(); err != nil {
 			return err
 		}
 	}
@@ -193,7 +194,7 @@ func printClients(out io.Writer, a accessJSON) error {
 	return nil
 }
 
-func newEnforceCommand(g *globals) *cobra.Command {
+func newEnforceCommand(g *cli.Globals) *cobra.Command {
 	var force, off bool
 	command := &cobra.Command{
 		Use:   "enforce",
@@ -208,7 +209,7 @@ The command first shows which clients of the last seven days would be refused. I
 changes nothing if there is one, or if a node does not respond.`,
 		Example: `  flotilla access enforce
   flotilla access enforce --off`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			ctx, out := c.Context(), c.OutOrStdout()
 			message := "rights are not enforced: a certificate without a user may do everything"
@@ -236,7 +237,7 @@ changes nothing if there is one, or if a node does not respond.`,
 
 // checkEnforce prints the clients that would be refused. Unless force is set, it returns an error if there are any,
 // or if a node did not respond.
-func checkEnforce(ctx context.Context, g *globals, out io.Writer, force bool) error {
+func checkEnforce(ctx context.Context, g *cli.Globals, out io.Writer, force bool) error {
 	a, err := getAccess(ctx, g, nil)
 	if err != nil || a.Enforced || !a.TLS { // Without TLS, the node rejects the request and gives the reason.
 		return err

@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
@@ -19,8 +20,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backupjob"
 )
 
-func newBackupCommand(g *globals) *cobra.Command {
-	return newParentCommand("backup", "Back up the cluster, and restore it",
+func newBackupCommand(g *cli.Globals) *cobra.Command {
+	return cli.NewParentCommand("backup", "Back up the cluster, and restore it",
 		`A backup has the whole cluster as it was at one point in time: all keys of all groups,
 with transactions either complete or absent. The cluster keeps serving
 meanwhile.
@@ -100,14 +101,14 @@ func (p *copyFlags) addFlags(c *cobra.Command) {
 }
 
 func (p *copyFlags) parse(c *cobra.Command) (rate int64, keep time.Duration, err error) {
-	warnOfSizes(c, "rate")
+	cli.WarnOfSizes(c, "rate")
 	rate, err = bytesize.Parse(p.rate)
 	if err != nil {
-		return 0, 0, usagef("--rate %q: %v", p.rate, err)
+		return 0, 0, cli.Usagef("--rate %q: %v", p.rate, err)
 	}
 	keep, err = parseDays(p.keep)
 	if err != nil || keep < 0 {
-		return 0, 0, usagef("--keep %q: want a time such as 12h or 30d", p.keep)
+		return 0, 0, cli.Usagef("--keep %q: want a time such as 12h or 30d", p.keep)
 	}
 	return rate, keep, nil
 }
@@ -129,7 +130,7 @@ func parseDays(text string) (time.Duration, error) {
 
 func newBackupListCommand() *cobra.Command {
 	var location locationFlags
-	g := new(globals)
+	g := new(cli.Globals)
 	command := &cobra.Command{
 		Use:   "list LOCATION",
 		Short: "List the backups at a location",
@@ -137,7 +138,7 @@ func newBackupListCommand() *cobra.Command {
 "flotilla backup restore --at" can go back to any time in them. MISSING is the gap
 before a period. There is one if the archive was stopped for too long, or if a group
 was added or removed.`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			repo, err := location.open(c.Context(), args[0])
 			if err != nil {
@@ -150,14 +151,14 @@ was added or removed.`,
 			}
 			list := listBackups(records)
 			backupjob.WarnOfRisks(c.Context(), c.ErrOrStderr(), repo)
-			if g.output == "json" {
-				return writeJSON(c.OutOrStdout(), list)
+			if g.Output == "json" {
+				return cli.WriteJSON(c.OutOrStdout(), list)
 			}
 			return printBackups(c.OutOrStdout(), list)
 		},
 	}
 	location.addFlags(command)
-	g.addOutputFlag(command)
+	g.AddOutputFlag(command)
 	return command
 }
 
@@ -221,11 +222,11 @@ func printBackups(out io.Writer, list backupsJSON) error {
 	if len(clusters) > 1 {
 		columns = append(columns, "cluster")
 	}
-	t := newTable(out, columns...)
+	t := cli.NewTable(out, columns...)
 	for _, b := range list.Backups {
-		t.row([]any{b.Name, b.Time, bytesize.Text(b.Bytes), bytesize.Text(b.Stored), b.Groups, b.ClusterID}[:len(columns)]...)
+		t.Row([]any{b.Name, b.Time, bytesize.Text(b.Bytes), bytesize.Text(b.Stored), b.Groups, b.ClusterID}[:len(columns)]...)
 	}
-	if err := t.flush(); err != nil || len(list.Archived) == 0 {
+	if err := t.Flush(); err != nil || len(list.Archived) == 0 {
 		return err
 	}
 	fmt.Fprintln(out)
@@ -233,15 +234,15 @@ func printBackups(out io.Writer, list backupsJSON) error {
 	if len(clusters) > 1 {
 		columns = append(columns, "cluster")
 	}
-	t = newTable(out, columns...)
+	t = cli.NewTable(out, columns...)
 	for _, s := range list.Archived {
 		missing := "-"
 		if s.MissingMS > 0 {
 			missing = (time.Duration(s.MissingMS) * time.Millisecond).String()
 		}
-		t.row([]any{s.From, s.Until, missing, s.ClusterID}[:len(columns)]...)
+		t.Row([]any{s.From, s.Until, missing, s.ClusterID}[:len(columns)]...)
 	}
-	if err := t.flush(); err != nil {
+	if err := t.Flush(); err != nil {
 		return err
 	}
 	for _, s := range list.Archived {

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -82,7 +83,7 @@ ANY TIME FROM             UNTIL                     MISSING
 // TestAnArchiveTakesNothingOver checks that archive has no --take-over. With that flag, two services would keep
 // taking the location from each other.
 func TestAnArchiveTakesNothingOver(t *testing.T) {
-	if newBackupArchiveCommand(new(globals)).Flags().Lookup("take-over") != nil {
+	if newBackupArchiveCommand(new(cli.Globals)).Flags().Lookup("take-over") != nil {
 		t.Error("archive has the flag --take-over, which belongs to create")
 	}
 }

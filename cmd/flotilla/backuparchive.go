@@ -8,12 +8,13 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/ops/backupjob"
 )
 
-func newBackupArchiveCommand(g *globals) *cobra.Command {
+func newBackupArchiveCommand(g *cli.Globals) *cobra.Command {
 	var (
 		location locationFlags
 		copying  copyFlags
@@ -37,32 +38,32 @@ run the command with --end.
 
 Restoring takes longer, the older the last backup is. So run "flotilla backup create"
 every day too.`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			rate, keep, err := copying.parse(c)
 			if err != nil {
 				return err
 			}
 			if interval < time.Second || interval > 10*time.Minute {
-				return usagef("--every %v: want 1s to 10m", interval)
+				return cli.Usagef("--every %v: want 1s to 10m", interval)
 			}
 			ctx := c.Context()
 			if end {
 				return endArchive(ctx, c.OutOrStdout(), g, args[0])
 			}
-			repo, err := location.create(ctx, args[0], &g.cluster)
+			repo, err := location.create(ctx, args[0], &g.Cluster)
 			if err != nil {
 				return err
 			}
 			defer repo.Close()
 			backupjob.WarnOfRisks(ctx, c.ErrOrStderr(), repo)
-			nodes, err := g.cluster.ConnectNodes()
+			nodes, err := g.Cluster.ConnectNodes()
 			if err != nil {
 				return err
 			}
 			defer nodes.Close()
 			a := &backupjob.Archiver{
-				Cluster:    &g.cluster,
+				Cluster:    &g.Cluster,
 				Nodes:      nodes,
 				Repository: repo,
 				Reopen:     func(ctx context.Context) (*repository.Repository, error) { return location.open(ctx, args[0]) },
@@ -81,12 +82,12 @@ every day too.`,
 }
 
 // endArchive runs flotilla backup archive --end. The location does not have to exist.
-func endArchive(ctx context.Context, out io.Writer, g *globals, dest string) error {
+func endArchive(ctx context.Context, out io.Writer, g *cli.Globals, dest string) error {
 	location, err := repository.LocationName(dest)
 	if err != nil {
 		return err
 	}
-	nodes, err := g.cluster.ConnectNodes()
+	nodes, err := g.Cluster.ConnectNodes()
 	if err != nil {
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearwire"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
@@ -40,7 +41,7 @@ func warnOfEarlierClear(c *cobra.Command, operator *admin.Client, cluster backup
 // firstClearBefore returns the earliest clear of selected keys that began before cut, and had a request in the
 // sameMistakeMax before it or later. It returns nil if there is none.
 func firstClearBefore(events []*flotillav1.Event, cut time.Time, keys *backup.KeySelection) *flotillav1.Event {
-	sortClears(events)
+	cli.SortClears(events)
 	for _, e := range events {
 		began, err := time.Parse(time.RFC3339, e.Time)
 		if err != nil || e.Cleared == nil || !began.Before(cut) {

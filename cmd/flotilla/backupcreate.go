@@ -3,15 +3,16 @@ package main
 import (
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backupjob"
 )
 
-func newBackupCreateCommand(g *globals) *cobra.Command {
+func newBackupCreateCommand(g *cli.Globals) *cobra.Command {
 	var (
 		location locationFlags
 		copying  copyFlags
-		job      = &backupjob.Creation{Cluster: &g.cluster}
+		job      = &backupjob.Creation{Cluster: &g.Cluster}
 	)
 	command := &cobra.Command{
 		Use:   "create LOCATION",
@@ -28,13 +29,13 @@ With -o json, the standard output has the name of the backup, its time, how many
 keys the nodes counted, and its size.`,
 		Example: `  flotilla backup create /mnt/backups --keep 30d
   flotilla backup create "s3://backups/flotilla?endpoint=https://s3.example.com&region=eu-1" --key-file backup.key`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) (err error) {
 			job.Options.BytesPerSecond, job.Retention, err = copying.parse(c)
 			if err != nil {
 				return err
 			}
-			job.Repository, err = location.create(c.Context(), args[0], &g.cluster)
+			job.Repository, err = location.create(c.Context(), args[0], &g.Cluster)
 			if err != nil {
 				return err
 			}
@@ -42,11 +43,11 @@ keys the nodes counted, and its size.`,
 			job.Out = c.OutOrStdout()
 			job.Stderr = c.ErrOrStderr()
 			job.Stage = stagePrinter(job.Stderr)
-			job.Confirm = func(warning string) error { return confirm(c, warning) }
-			if g.output == "json" {
+			job.Confirm = func(warning string) error { return cli.Confirm(c, warning) }
+			if g.Output == "json" {
 				job.Out = job.Stderr
 				job.OnSaved = func(r *backup.Record) error {
-					return writeJSON(c.OutOrStdout(), contentsJSON{
+					return cli.WriteJSON(c.OutOrStdout(), contentsJSON{
 						ID: r.Name, At: backup.TimeText(r.Time().UnixMilli()), Keys: backupjob.CountKeys(c.Context(), job.Cluster), Bytes: r.Bytes,
 					})
 				}
@@ -59,7 +60,7 @@ keys the nodes counted, and its size.`,
 	command.Flags().BoolVar(&job.Options.TakeOver, "take-over", false, "take LOCATION over from the cluster that owns it. That cluster can then no longer store backups there")
 	command.Flags().BoolVar(&job.Options.AcceptLoss, "accept-loss", false,
 		"with --take-over, continue even if this cluster has no keys, is frozen, or was replaced by a standby")
-	addYesFlag(command)
-	g.addOutputFlag(command)
+	cli.AddYesFlag(command)
+	g.AddOutputFlag(command)
 	return command
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/shardlist"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
@@ -33,19 +34,19 @@ func (f *liveRestoreFlags) addFlags(c *cobra.Command) {
 func (f *liveRestoreFlags) parse(c *cobra.Command) (isLive bool, err error) {
 	switch {
 	case c.Flags().Changed("prefix") && f.Keys.Prefix == "":
-		return false, usagef("--prefix is empty: leave it out")
+		return false, cli.Usagef("--prefix is empty: leave it out")
 	case f.Keys.Database < 0 || f.Keys.Database >= client.Databases:
-		return false, usagef("--database %d: want 0 to %d", f.Keys.Database, client.Databases-1)
+		return false, cli.Usagef("--database %d: want 0 to %d", f.Keys.Database, client.Databases-1)
 	}
 	for _, name := range []string{"at", "backup"} {
 		// An empty variable in a script would select the last backup, whose values no later restore could replace.
 		if flag := c.Flags().Lookup(name); f.KeepExisting && flag.Changed && flag.Value.String() == "" {
-			return false, usagef("--%s is empty: give it a value, or leave it out", name)
+			return false, cli.Usagef("--%s is empty: give it a value, or leave it out", name)
 		}
 	}
 	if c.Flags().Changed("shards") {
 		if f.Keys.Shards, err = shardlist.Parse(f.shardsText); err != nil {
-			return false, usagef("--shards %v", err)
+			return false, cli.Usagef("--shards %v", err)
 		}
 	}
 	f.Keys.AllDatabases = !c.Flags().Changed("prefix") && !c.Flags().Changed("database")

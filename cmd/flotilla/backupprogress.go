@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 )
 
@@ -51,10 +52,10 @@ func (s *stage) progress(done, expected int64) {
 }
 
 func (s *stage) run(ctx context.Context, out io.Writer) {
-	progressBar := newBar(out)
-	defer progressBar.clear()
+	progressBar := cli.NewBar(out)
+	defer progressBar.Clear()
 	interval := stageLogEvery
-	if progressBar.out != nil {
+	if progressBar.Out != nil {
 		interval = stageRedrawEvery
 	}
 	ticker := time.NewTicker(interval)
@@ -67,11 +68,11 @@ func (s *stage) run(ctx context.Context, out io.Writer) {
 		case now := <-ticker.C:
 			done, expected := s.done.Load(), s.expected.Load()
 			text := s.verb + " " + samples.text(now, done, expected)
-			if progressBar.out == nil {
+			if progressBar.Out == nil {
 				fmt.Fprintln(out, text)
 				continue
 			}
-			progressBar.show([]string{barText(done, expected) + " " + text})
+			progressBar.Show([]string{cli.BarText(done, expected) + " " + text})
 		}
 	}
 }

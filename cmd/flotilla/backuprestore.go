@@ -7,14 +7,13 @@ import (
 	"fmt"
 	"io"
 	"math"
-	"regexp"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
@@ -53,11 +52,11 @@ func (m *restorePoint) addFlags(c *cobra.Command) {
 // check returns an error if the flags are wrong, whatever the location has.
 func (m *restorePoint) check() error {
 	if m.name != "" && m.timeText != "" {
-		return usagef("--backup and --at cannot be used together")
+		return cli.Usagef("--backup and --at cannot be used together")
 	}
 	lacksTime := m.occurrence > 0 && m.timeText == ""
 	if m.occurrence < 0 || lacksTime {
-		return usagef("--occurrence %d: want 1 or more, with --at", m.occurrence)
+		return cli.Usagef("--occurrence %d: want 1 or more, with --at", m.occurrence)
 	}
 	if m.timeText == "" {
 		return nil
@@ -69,7 +68,7 @@ func (m *restorePoint) check() error {
 func (m *restorePoint) parseTime() (time.Time, error) {
 	t, err := time.Parse(time.RFC3339, m.timeText)
 	if err != nil {
-		return t, usagef("--at %q: want a time with its zone, such as 2026-12-20T14:03:07Z", m.timeText)
+		return t, cli.Usagef("--at %q: want a time with its zone, such as 2026-12-20T14:03:07Z", m.timeText)
 	}
 	return t, nil
 }
@@ -151,7 +150,7 @@ func (m *restorePoint) confirm(c *cobra.Command, isDryRun bool) error {
 	if !m.omitsArchive || isDryRun {
 		return nil
 	}
-	return confirm(c, "The writes after this backup will not be restored.")
+	return cli.Confirm(c, "The writes after this backup will not be restored.")
 }
 
 // find reads the records at a location, and calls the method plan.
@@ -194,13 +193,13 @@ func rebuildIn(ctx context.Context, dir string, repo *repository.Repository, nam
 	return errors.Join(use(rebuilt), rebuilt.Close())
 }
 
-func newBackupRestoreCommand(g *globals) *cobra.Command {
+func newBackupRestoreCommand(g *cli.Globals) *cobra.Command {
 	var (
 		location locationFlags
 		point    restorePoint
 		live     liveRestoreFlags
 		users    restoredUsers
-		bump     revisionBump = store.RestoreIncrement
+		bump     cli.RevisionBump = store.RestoreIncrement
 	)
 	command := &cobra.Command{
 		Use:   "restore LOCATION",
@@ -231,7 +230,7 @@ writes nothing, unless you add --keep-existing.`,
   flotilla backup restore /mnt/backups --keep-existing --prefix user: --dry-run
   flotilla backup restore /mnt/backups --keep-existing --shards 0-63
   flotilla backup restore /mnt/backups --database 3`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			ctx := c.Context()
 			isLive, err := live.parse(c)
@@ -239,14 +238,14 @@ writes nothing, unless you add --keep-existing.`,
 				return err
 			}
 			if isLive && users.installs {
-				return usagef("--users is only for a whole restore: see flotilla backup users")
+				return cli.Usagef("--users is only for a whole restore: see flotilla backup users")
 			}
 			repo, err := location.open(ctx, args[0])
 			if err != nil {
 				return err
 			}
 			defer repo.Close()
-			nodes, err := g.cluster.ConnectNodes()
+			nodes, err := g.Cluster.ConnectNodes()
 			if err != nil {
 				return err
 			}
@@ -255,7 +254,7 @@ writes nothing, unless you add --keep-existing.`,
 			if err != nil {
 				return err
 			}
-			if err := warnOfEarlierClear(c, &g.cluster, nodes, p, &live.Keys); err != nil {
+			if err := warnOfEarlierClear(c, &g.Cluster, nodes, p, &live.Keys); err != nil {
 				return err
 			}
 			if point.omitsArchive && live.KeepExisting {
@@ -277,7 +276,7 @@ writes nothing, unless you add --keep-existing.`,
 				}
 				return err
 			}
-			users.cluster, users.certificate = nodes, g.cluster.Certificate()
+			users.cluster, users.certificate = nodes, g.Cluster.Certificate()
 			if err := users.read(ctx, repo, point.usersRecords); err != nil {
 				return err
 			}
@@ -299,7 +298,7 @@ writes nothing, unless you add --keep-existing.`,
 	}
 	location.addFlags(command)
 	point.addFlags(command)
-	addYesFlag(command)
+	cli.AddYesFlag(command)
 	command.Flags().Var(&bump, "bump-revision", "start virtual etcds `N` revisions above a base that grows with the time of the restore")
 	command.Flags().BoolVar(&users.installs, "users", false, "install the newest users too, and enforce rights if the old cluster did")
 	live.addFlags(command)
@@ -322,33 +321,13 @@ func printTakeOverHint(c *cobra.Command, repo *repository.Repository, cluster ba
 		return
 	}
 	fmt.Fprintf(c.ErrOrStderr(), "Only if this cluster permanently replaces the old one: run `flotilla backup create %s --take-over%s`. "+
-		"The old cluster can then no longer store backups there.\n", shellQuote(dest), givenFlags(c, "server", "tls-ca", "tls-cert", "tls-key", "key-file"))
-}
-
-// givenFlags formats those of the named flags that the user has set, for use in a suggested command line.
-func givenFlags(c *cobra.Command, names ...string) (text string) {
-	for _, name := range names {
-		if f := c.Flags().Lookup(name); f != nil && f.Changed {
-			text += " --" + name + " " + shellQuote(f.Value.String())
-		}
-	}
-	return text
-}
-
-var plainWord = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
-
-// shellQuote quotes text for a shell, if necessary.
-func shellQuote(text string) string {
-	if plainWord.MatchString(text) {
-		return text
-	}
-	return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
+		"The old cluster can then no longer store backups there.\n", cli.ShellQuote(dest), cli.GivenFlags(c, "server", "tls-ca", "tls-cert", "tls-key", "key-file"))
 }
 
 // restoreAll restores the whole backup. It reads the backup before it closes the cluster to clients, because the
 // backup may turn out to be damaged.
 func restoreAll(c *cobra.Command, point *restorePoint, repo *repository.Repository, name string, p *backup.Plan, nodes *admin.Nodes,
-	bump revisionBump, users *restoredUsers) error {
+	bump cli.RevisionBump, users *restoredUsers) error {
 	ctx := c.Context()
 	dir, remove, err := backupjob.TempDir(point.tempDir)
 	if err != nil {
@@ -421,12 +400,12 @@ func restoredText(name string, contents backup.Contents, began time.Time) string
 	return fmt.Sprintf("restored backup %s: %d keys, %s in %v", name, contents.Keys, bytesize.Text(contents.Bytes), time.Since(began).Round(100*time.Millisecond))
 }
 
-func newBackupAbandonCommand(g *globals) *cobra.Command {
+func newBackupAbandonCommand(g *cli.Globals) *cobra.Command {
 	var (
 		acceptLoss bool
 		location   locationFlags
 		archive    string
-		redis      redisFlags
+		redis      cli.RedisFlags
 	)
 	command := &cobra.Command{
 		Use:   "abandon NAME",
@@ -439,9 +418,9 @@ of an import, give it the same --redis-* flags as the import.
 
 If the restore was interrupted when all keys were there and some could already be used,
 nothing is deleted, and the cluster serves them all.`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
-			nodes, err := g.cluster.ConnectNodes()
+			nodes, err := g.Cluster.ConnectNodes()
 			if err != nil {
 				return err
 			}
@@ -460,15 +439,15 @@ nothing is deleted, and the cluster serves them all.`,
 					return err
 				}
 				return standby.AbandonStandby(c.Context(), args[0], nodes, standby.AbandonOptions{Archive: archiveLocation, AcceptLoss: acceptLoss,
-					Warn: warnAndConfirm(c, "If the primary and its archive are lost, this deletes the only copy.")})
+					Warn: cli.WarnAndConfirm(c, "If the primary and its archive are lost, this deletes the only copy.")})
 			}
 			return backup.Abandon(c.Context(), args[0], nodes)
 		},
 	}
 	command.Flags().BoolVar(&acceptLoss, "accept-loss", false, "delete the keys even if they may be the only copy")
 	command.Flags().StringVar(&archive, "archive", "", "for a standby, the `LOCATION` of the archive that it follows")
-	redis.addFlags(command)
-	addYesFlag(command)
+	redis.AddFlags(command)
+	cli.AddYesFlag(command)
 	location.addFlags(command)
 	return command
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -71,7 +72,7 @@ func (u *restoredUsers) finish(c *cobra.Command, dest string) error {
 			u.records.Newest.ClusterID)
 	}
 	advice := fmt.Sprintf("`flotilla backup users %s --cluster %s%s` prints the users for `flotilla user set --file`",
-		shellQuote(dest), shellQuote(u.records.Own.ClusterID), givenFlags(c, "key-file"))
+		cli.ShellQuote(dest), cli.ShellQuote(u.records.Own.ClusterID), cli.GivenFlags(c, "key-file"))
 	if !u.installs {
 		advice = "only a restore with --users installs them. " + advice
 	}
@@ -96,7 +97,7 @@ location has the hashes of their passwords.
 Use it to check the users before a restore or a take-over with --users, or to load
 them afterwards. "flotilla user set --file" replaces the users that exist already.`,
 		Example: "  flotilla backup users /mnt/backups --key-file backup.key > users.acl",
-		Args:    checkArgs,
+		Args:    cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			repo, err := location.open(c.Context(), args[0])
 			if err != nil {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
@@ -19,7 +20,7 @@ func newBackupVerifyCommand() *cobra.Command {
 		location locationFlags
 		point    restorePoint
 		all      bool
-		g        = new(globals)
+		g        = new(cli.Globals)
 	)
 	command := &cobra.Command{
 		Use:   "verify LOCATION",
@@ -34,10 +35,10 @@ read once.`,
 		Example: `  flotilla backup verify /mnt/backups
   flotilla backup verify /mnt/backups --at 2026-12-20T14:03:07Z
   flotilla backup verify /mnt/backups --all`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			if all && (point.name != "" || point.timeText != "") {
-				return usagef("--all cannot be used with --backup or --at")
+				return cli.Usagef("--all cannot be used with --backup or --at")
 			}
 			repo, err := location.open(c.Context(), args[0])
 			if err != nil {
@@ -45,20 +46,20 @@ read once.`,
 			}
 			defer repo.Close()
 			if all {
-				return verifyFiles(c, repo, g.output == "json")
+				return verifyFiles(c, repo, g.Output == "json")
 			}
 			name, p, err := point.find(c.Context(), repo, c.ErrOrStderr())
 			if err != nil {
 				return err
 			}
 			return point.rebuild(c.Context(), repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
-				return verifyContents(c, b, p, g.output == "json")
+				return verifyContents(c, b, p, g.Output == "json")
 			})
 		},
 	}
 	location.addFlags(command)
 	point.addFlags(command)
-	g.addOutputFlag(command)
+	g.AddOutputFlag(command)
 	command.Flags().BoolVar(&all, "all", false, "check the files of all backups and archives")
 	return command
 }
@@ -77,7 +78,7 @@ func verifyContents(c *cobra.Command, b *backup.RebuiltCluster, p *backup.Plan, 
 	case err != nil:
 		return err
 	case asJSON:
-		err = writeJSON(c.OutOrStdout(), contentsJSON{ID: b.Name, At: backup.TimeText(p.Cut), Keys: contents.Keys, Bytes: contents.Bytes,
+		err = cli.WriteJSON(c.OutOrStdout(), contentsJSON{ID: b.Name, At: backup.TimeText(p.Cut), Keys: contents.Keys, Bytes: contents.Bytes,
 			Broken: report.ConvertAll(broken, report.BrokenKeyOf)})
 	case len(broken) > 0:
 		backupjob.PrintBrokenKeys(c.OutOrStdout(), broken)
@@ -131,7 +132,7 @@ func verifyFiles(c *cobra.Command, repo *repository.Repository, asJSON bool) err
 		return err
 	}
 	if asJSON {
-		err = writeJSON(c.OutOrStdout(), result)
+		err = cli.WriteJSON(c.OutOrStdout(), result)
 	} else {
 		for _, d := range result.Damaged {
 			fmt.Fprintf(c.OutOrStdout(), "%s:\n  %s\n", d.ID, strings.ReplaceAll(d.Error, "\n", "\n  "))

@@ -12,25 +12,25 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/bench"
 )
 
 // benchOptions holds the flags of flotilla bench.
 type benchOptions struct {
-	*globals
+	*cli.Globals
 	bench.Workload
 	moveCount  int
 	keepKeys   bool
 	acceptLoss bool
 }
 
-func newBenchCommand(g *globals) *cobra.Command {
-	o := &benchOptions{globals: g}
+func newBenchCommand(g *cli.Globals) *cobra.Command {
+	o := &benchOptions{Globals: g}
 	command := &cobra.Command{
 		Use:   "bench",
 		Short: "Measure throughput and latency",
@@ -60,7 +60,7 @@ paused, and counts increments that failed, were lost, or were applied twice.`,
   flotilla bench --rate 5000 --duration 1m
   flotilla bench --txn 2 --reads 0
   flotilla bench --during-moves 20`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			return o.run(c.Context(), c.OutOrStdout(), c.ErrOrStderr())
 		},
@@ -78,37 +78,37 @@ paused, and counts increments that failed, were lost, or were applied twice.`,
 	flags.BoolVar(&o.Hot, "hot", false, "with --txn, make one key part of every transaction")
 	flags.BoolVar(&o.keepKeys, "keep", false, "leave the keys in the store")
 	flags.BoolVar(&o.acceptLoss, "accept-loss", false, "overwrite keys named bench-NUMBER even if another program has written them")
-	g.addOutputFlag(command)
+	g.AddOutputFlag(command)
 	return command
 }
 
 func (o *benchOptions) run(ctx context.Context, out, progress io.Writer) error {
 	if err := o.Check(); err != nil {
-		return newUsageError(err)
+		return cli.NewUsageError(err)
 	}
 	o.Seed = uint64(time.Now().UnixNano())
 	switch {
 	case o.moveCount < 0:
-		return usagef("--during-moves %d: want 0 or more", o.moveCount)
+		return cli.Usagef("--during-moves %d: want 0 or more", o.moveCount)
 	case o.moveCount > 0 && o.Rate > 0:
-		return usagef("--during-moves and --rate cannot be used together")
+		return cli.Usagef("--during-moves and --rate cannot be used together")
 	case o.moveCount > 0 && o.Txn > 0:
-		return usagef("--during-moves and --txn cannot be used together")
+		return cli.Usagef("--during-moves and --txn cannot be used together")
 	case o.moveCount > 0:
 		return o.duringMoves(ctx, out, progress)
 	}
-	c, err := o.cluster.NewKV(client.Options{CallsMax: o.Clients*o.Pipeline + extraCalls})
+	c, err := o.Cluster.NewKV(client.Options{CallsMax: o.Clients*o.Pipeline + extraCalls})
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	if err := o.cluster.WaitMap(ctx, c); err != nil {
+	if err := o.Cluster.WaitMap(ctx, c); err != nil {
 		return err
 	}
-	warnOfClientZone(progress, c.Map())
+	cli.WarnOfClientZone(progress, c.Map())
 	if o.Txn > 0 {
 		if err := o.SpreadOver(c.Map().Sharding()); err != nil {
-			return newUsageError(err)
+			return cli.NewUsageError(err)
 		}
 	}
 	if err := o.refuseForeignKeys(ctx, c); err != nil {
@@ -117,12 +117,12 @@ func (o *benchOptions) run(ctx context.Context, out, progress io.Writer) error {
 	writtenKeys := bench.NewWrittenKeys(o.Keys)
 	defer o.deleteKeys(c, writtenKeys, progress)
 	if err := bench.Prepare(ctx, writtenKeys.Wrap(c), o.Workload); err != nil {
-		return o.cluster.Explain(ctx, err)
+		return o.Cluster.Explain(ctx, err)
 	}
 	result, err := o.measure(ctx, c, writtenKeys, progress)
 	switch {
 	case result.Ops == 0 && err != nil:
-		return o.cluster.Explain(ctx, fmt.Errorf("no request succeeded: %w", err))
+		return o.Cluster.Explain(ctx, fmt.Errorf("no request succeeded: %w", err))
 	case result.Ops == 0:
 		return errors.New("stopped before a request was answered")
 	case err != nil:
@@ -197,7 +197,7 @@ func (s withoutVersions) Submit(request *flotillav1.Request, done func(*flotilla
 
 // showProgress prints a line each second; on a terminal it replaces the previous one.
 func showProgress(w io.Writer, meter *bench.Meter, ended <-chan struct{}) {
-	onTerminal := isTerminal(w)
+	onTerminal := cli.IsTerminal(w)
 	begin, last := time.Now(), time.Now()
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
@@ -222,12 +222,6 @@ func showProgress(w io.Writer, meter *bench.Meter, ended <-chan struct{}) {
 	}
 }
 
-// isTerminal reports whether an input or output is a terminal.
-func isTerminal(inOrOut any) bool {
-	file, ok := inOrOut.(*os.File)
-	return ok && term.IsTerminal(int(file.Fd()))
-}
-
 // micros formats a latency in microseconds. A negative value means unknown, and is shown as a dash.
 func micros(us int64) string {
 	if us < 0 {
@@ -237,10 +231,10 @@ func micros(us int64) string {
 }
 
 func (o *benchOptions) print(out io.Writer, r bench.Result) error {
-	if o.output == "json" {
-		return writeJSON(out, r)
+	if o.Output == "json" {
+		return cli.WriteJSON(out, r)
 	}
-	t := newTable(out, "ops", "failed", "seconds", "ops/s", "p50", "p99", "max")
-	t.row(r.Ops, r.Failed, fmt.Sprintf("%.1f", r.Seconds), fmt.Sprintf("%.0f", r.OpsPerS), micros(r.P50us), micros(r.P99us), micros(r.MaxUs))
-	return t.flush()
+	t := cli.NewTable(out, "ops", "failed", "seconds", "ops/s", "p50", "p99", "max")
+	t.Row(r.Ops, r.Failed, fmt.Sprintf("%.1f", r.Seconds), fmt.Sprintf("%.0f", r.OpsPerS), micros(r.P50us), micros(r.P99us), micros(r.MaxUs))
+	return t.Flush()
 }

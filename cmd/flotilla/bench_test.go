@@ -12,6 +12,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
@@ -28,7 +29,7 @@ func inVirtualTime(t *testing.T, test func(*testing.T)) {
 
 // runWithIO is like run, but dials through the test's network.
 func runWithIO(ctx context.Context, t *testing.T, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	return execute(ctx, rootCommandOf(&globals{cluster: admin.Client{Dial: loopback.Dialer(t)}}), args, stdin, stdout, stderr)
+	return execute(ctx, rootCommandOf(&cli.Globals{Cluster: admin.Client{Dial: loopback.Dialer(t)}}), args, stdin, stdout, stderr)
 }
 
 // runCommand runs a command line, and returns its exit code and output.

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
@@ -20,7 +21,7 @@ type canStopJSON struct {
 	Nodes []string `json:"nodes"`
 }
 
-func newCanStopCommand(g *globals) *cobra.Command {
+func newCanStopCommand(g *cli.Globals) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "can-stop [NODE...]",
 		Short: "Check that all groups keep serving if these nodes stop",
@@ -37,30 +38,30 @@ nothing: stop the nodes at once. If two scripts may stop nodes at the same time,
 use "flotilla node maintain".`,
 		Example: `  flotilla status --check && flotilla node can-stop n3 && systemctl restart flotilla
   flotilla node can-stop --zone eu-1a --wait 10m`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}
 	zones := command.Flags().StringArray("zone", nil, "all nodes of this `ZONE`; may be repeated")
 	wait := command.Flags().Duration("wait", 0, "wait up to this long until the nodes can stop")
-	g.addOutputFlag(command)
+	g.AddOutputFlag(command)
 	command.RunE = func(c *cobra.Command, args []string) error {
 		if len(args)+len(*zones) == 0 || slices.Contains(*zones, "") {
-			return usagef("want a NODE, or --zone with the name of a zone")
+			return cli.Usagef("want a NODE, or --zone with the name of a zone")
 		}
-		if err := checkNotNegative("--wait", *wait); err != nil {
+		if err := cli.CheckNotNegative("--wait", *wait); err != nil {
 			return err
 		}
 		var result canStopJSON
-		err := awaitStatus(c, g, *wait, func(s *flotillav1.ClusterStatus) (obstacles []string, err error) {
+		err := cli.AwaitStatus(c, g, *wait, func(s *flotillav1.ClusterStatus) (obstacles []string, err error) {
 			result, err = canStop(s, args, *zones)
 			return result.Obstacles, err
 		})
 		if err != nil {
 			return err
 		}
-		if err := printCanStop(c.OutOrStdout(), g.output, result); err != nil || result.OK {
+		if err := printCanStop(c.OutOrStdout(), g.Output, result); err != nil || result.OK {
 			return err
 		}
-		return errSilent
+		return cli.ErrSilent
 	}
 	return command
 }
@@ -100,12 +101,12 @@ func canStop(s *flotillav1.ClusterStatus, names, zones []string) (result canStop
 
 func printCanStop(out io.Writer, format string, r canStopJSON) error {
 	if format == "json" {
-		return writeJSON(out, r)
+		return cli.WriteJSON(out, r)
 	}
 	verdict := "cannot stop now"
 	if r.OK {
 		verdict = "can stop: every group keeps a healthy majority"
 	}
-	fmt.Fprintln(out, report.Printable(joinWords(r.Nodes, "and")), verdict)
+	fmt.Fprintln(out, report.Printable(cli.JoinWords(r.Nodes, "and")), verdict)
 	return printProblems(out, r.Obstacles, r.Warnings)
 }

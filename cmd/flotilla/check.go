@@ -15,13 +15,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/history"
 )
 
 // checkOptions holds the flags of flotilla check.
 type checkOptions struct {
-	*globals
+	*cli.Globals
 	history.Plan
 	lease, follower bool
 	redis           redisCheck
@@ -48,8 +49,8 @@ type checkJSON struct {
 	RedisPorts []redisPortJSON `json:"redis_ports"`
 }
 
-func newCheckCommand(g *globals) *cobra.Command {
-	o := &checkOptions{globals: g}
+func newCheckCommand(g *cli.Globals) *cobra.Command {
+	o := &checkOptions{Globals: g}
 	command := &cobra.Command{
 		Use:   "check",
 		Short: "Test that the cluster is linearizable",
@@ -69,7 +70,7 @@ exits with 1. It also exits with 1 if it finds no verdict within --search.
 The command uses keys of its own, named check-..., and deletes them at the end.`,
 		Example: `  flotilla check --duration 30s
   flotilla check --clients 32 --redis-password-file redis.password --html result.html`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			// The released default of --follower is false, but only an explicit false turns follower reads off.
 			o.follower = o.follower || !c.Flags().Changed("follower")
@@ -87,7 +88,7 @@ The command uses keys of its own, named check-..., and deletes them at the end.`
 	o.redis.addFlags(flags)
 	flags.DurationVar(&o.searchMax, "search", time.Minute, "give up the search for a verdict after this time")
 	flags.StringVar(&o.htmlFile, "html", "", "if the check fails, draw the operations into this HTML `FILE`")
-	g.addOutputFlag(command)
+	g.AddOutputFlag(command)
 	return command
 }
 
@@ -95,12 +96,12 @@ func (o *checkOptions) run(ctx context.Context, out, stderr io.Writer) error {
 	if err := o.completeOptions(); err != nil {
 		return err
 	}
-	c, err := o.cluster.NewKV(client.Options{})
+	c, err := o.Cluster.NewKV(client.Options{})
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	if err := o.cluster.WaitMap(ctx, c); err != nil {
+	if err := o.Cluster.WaitMap(ctx, c); err != nil {
 		return err
 	}
 	redisClients := o.redis.addCallers(ctx, c.Map(), &o.Plan)
@@ -110,7 +111,7 @@ func (o *checkOptions) run(ctx context.Context, out, stderr io.Writer) error {
 		return h.Error
 	}
 	if len(h.Ops) == h.UnknownCount() {
-		return o.cluster.Explain(ctx, fmt.Errorf("no operation was answered: %w", orStopped(h.Error)))
+		return o.Cluster.Explain(ctx, fmt.Errorf("no operation was answered: %w", orStopped(h.Error)))
 	}
 	o.cleanUp(c, stderr)
 	return o.report(out, stderr, h, history.Check(h, o.searchMax))
@@ -119,10 +120,10 @@ func (o *checkOptions) run(ctx context.Context, out, stderr io.Writer) error {
 // completeOptions validates the flags, and derives the remaining fields of the plan from them.
 func (o *checkOptions) completeOptions() error {
 	if err := o.Check(); err != nil {
-		return newUsageError(err)
+		return cli.NewUsageError(err)
 	}
 	if o.searchMax <= 0 {
-		return usagef("--search %v: want more than 0", o.searchMax)
+		return cli.Usagef("--search %v: want more than 0", o.searchMax)
 	}
 	if o.lease {
 		o.Reads = append(o.Reads, history.Lease)
@@ -134,7 +135,7 @@ func (o *checkOptions) completeOptions() error {
 	rand.Read(id[:])
 	o.Prefix = "check-" + hex.EncodeToString(id[:]) + "-"
 	o.Seed = uint64(time.Now().UnixNano())
-	return o.redis.loadLogin(&o.cluster)
+	return o.redis.loadLogin(&o.Cluster)
 }
 
 var errStopped = errors.New("stopped")
@@ -196,12 +197,12 @@ func (o *checkOptions) result(h *history.History, f history.Finding) checkJSON {
 }
 
 func (o *checkOptions) print(out io.Writer, result checkJSON, f history.Finding) error {
-	if o.output == "json" {
-		return writeJSON(out, result)
+	if o.Output == "json" {
+		return cli.WriteJSON(out, result)
 	}
-	t := newTable(out, "verdict", "ops", "unknown", "failed", "keys", "seconds")
-	t.row(result.Verdict, result.Ops, result.Unknown, result.Failed, result.Keys, fmt.Sprintf("%.1f", result.Seconds))
-	if err := t.flush(); err != nil || f.Verdict != history.NotLinearizable {
+	t := cli.NewTable(out, "verdict", "ops", "unknown", "failed", "keys", "seconds")
+	t.Row(result.Verdict, result.Ops, result.Unknown, result.Failed, result.Keys, fmt.Sprintf("%.1f", result.Seconds))
+	if err := t.Flush(); err != nil || f.Verdict != history.NotLinearizable {
 		return err
 	}
 	return printOps(out, f)
@@ -228,11 +229,11 @@ func printOps(out io.Writer, f history.Finding) error {
 		fmt.Fprintf(out, "(%d earlier operations are not shown; --html draws all)\n", hidden)
 		ops = lastOps(ops)
 	}
-	t := newTable(out, "client", "began ms", "ended ms", "operation", "answer", "route")
+	t := cli.NewTable(out, "client", "began ms", "ended ms", "operation", "answer", "route")
 	for _, op := range ops {
-		t.row(op.Client, millis(op.Begin), millis(op.End), op.CallText(), op.ResponseText(), op.RouteText())
+		t.Row(op.Client, millis(op.Begin), millis(op.End), op.CallText(), op.ResponseText(), op.RouteText())
 	}
-	return t.flush()
+	return t.Flush()
 }
 
 // lastOps returns the last completed operations, and the incomplete ones that began after the first of those. ops

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/history"
 	"github.com/flotilla-kv/flotilla/internal/ops/history/redisport"
@@ -18,7 +19,7 @@ import (
 // redisCheck is the part of flotilla check that uses the Redis ports.
 type redisCheck struct {
 	isOff bool
-	flags redisFlags
+	flags cli.RedisFlags
 	// login has the TLS configuration, the user and the password for all ports.
 	login remote.Server
 	ports []redisport.Port
@@ -36,8 +37,8 @@ type redisPortJSON struct {
 
 func (r *redisCheck) addFlags(flags *pflag.FlagSet) {
 	flags.BoolVar(&r.isOff, "no-redis", false, "use only Go clients, and no Redis port")
-	flags.StringVar(&r.flags.user, "redis-user", "", "`NAME` of the user at the Redis ports (default: that of the certificate, or default)")
-	flags.StringVar(&r.flags.passwordFile, "redis-password-file", "", "`FILE` with the password for the Redis ports")
+	flags.StringVar(&r.flags.User, "redis-user", "", "`NAME` of the user at the Redis ports (default: that of the certificate, or default)")
+	flags.StringVar(&r.flags.PasswordFile, "redis-password-file", "", "`FILE` with the password for the Redis ports")
 }
 
 // loadLogin reads the files that the flags name.
@@ -46,7 +47,7 @@ func (r *redisCheck) loadLogin(cluster *admin.Client) error {
 	if err != nil {
 		return err
 	}
-	r.login, err = r.flags.withCredentials(server)
+	r.login, err = r.flags.WithCredentials(server)
 	return err
 }
 

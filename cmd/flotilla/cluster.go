@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -18,37 +19,37 @@ import (
 
 // newListCommand makes a command that prints one part of the status. The function get fetches the status, and
 // selectPart returns the part for -o json.
-func newListCommand[J any](g *globals, shortHelp string, get func(context.Context, *globals, []string) (*flotillav1.ClusterStatus, error), selectPart func(*flotillav1.ClusterStatus) J, printText func(io.Writer, *flotillav1.ClusterStatus) error) *cobra.Command {
-	return withOutput(g, &cobra.Command{Use: "list", Short: shortHelp}, get, selectPart, printText)
+func newListCommand[J any](g *cli.Globals, shortHelp string, get func(context.Context, *cli.Globals, []string) (*flotillav1.ClusterStatus, error), selectPart func(*flotillav1.ClusterStatus) J, printText func(io.Writer, *flotillav1.ClusterStatus) error) *cobra.Command {
+	return cli.WithOutput(g, &cobra.Command{Use: "list", Short: shortHelp}, get, selectPart, printText)
 }
 
-func getGroups(ctx context.Context, g *globals, _ []string) (*flotillav1.ClusterStatus, error) {
-	return g.cluster.Status(ctx, false /* shards */)
+func getGroups(ctx context.Context, g *cli.Globals, _ []string) (*flotillav1.ClusterStatus, error) {
+	return g.Cluster.Status(ctx, false /* shards */)
 }
 
-func getVersions(ctx context.Context, g *globals, _ []string) (*flotillav1.ClusterStatus, error) {
-	return g.cluster.StatusWithVersions(ctx)
+func getVersions(ctx context.Context, g *cli.Globals, _ []string) (*flotillav1.ClusterStatus, error) {
+	return g.Cluster.StatusWithVersions(ctx)
 }
 
-func newNodeCommand(g *globals) *cobra.Command {
+func newNodeCommand(g *cli.Globals) *cobra.Command {
 	list := newListCommand(g, "List the nodes with their addresses, replicas and versions", getVersions,
-		func(s *flotillav1.ClusterStatus) any { return report.ConvertAll(s.Nodes, toNodeJSON) },
+		func(s *flotillav1.ClusterStatus) any { return report.ConvertAll(s.Nodes, cli.ToNodeJSON) },
 		func(out io.Writer, s *flotillav1.ClusterStatus) error {
 			return printNodes(out, s.Nodes, true /* withDetails */)
 		})
 	list.Long = `List the nodes. PROTOCOL is the highest feature level that a node's version supports.
 LEVEL is the one that its files are prepared for; see "flotilla upgrade".`
-	return newParentCommand("node", "List, drain and remove nodes",
+	return cli.NewParentCommand("node", "List, drain and remove nodes",
 		`List nodes, move all data off a node, and remove a node. To add a node, run
 "flotilla start" with --join, or "flotilla dev add" in a development cluster.`,
 		list, newCanStopCommand(g), newDrainCommand(g), newMaintainCommand(g), newRemoveNodeCommand(g), newScaleCommand(g))
 }
 
-func newGroupCommand(g *globals) *cobra.Command {
+func newGroupCommand(g *cli.Globals) *cobra.Command {
 	list := newListCommand(g, "List the groups, their leaders and replicas", getGroups,
-		func(s *flotillav1.ClusterStatus) any { return report.ConvertAll(s.Groups, toGroupJSON) },
+		func(s *flotillav1.ClusterStatus) any { return report.ConvertAll(s.Groups, cli.ToGroupJSON) },
 		func(out io.Writer, s *flotillav1.ClusterStatus) error { return printGroups(out, s.Groups) })
-	return newParentCommand("group", "List, add, remove and recover Raft groups",
+	return cli.NewParentCommand("group", "List, add, remove and recover Raft groups",
 		`A group is a set of replicas on several nodes that hold the same shards. Group
 1 is the config group: it holds no data, and decides which group serves which
 shard.`,
@@ -56,23 +57,23 @@ shard.`,
 		newTransferCommand(g), newRecoverCommand(g))
 }
 
-func newShardCommand(g *globals) *cobra.Command {
+func newShardCommand(g *cli.Globals) *cobra.Command {
 	list := newShardListCommand(g)
 	addHotFlag(g, list)
-	var keys keySyntax
+	var keys cli.KeySyntax
 	locate := &cobra.Command{
 		Use:   "locate KEY",
 		Short: "Show which shard, group and node serve a key",
-		Args:  checkArgs,
+		Args:  cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			if args[0] == "" {
-				return usagef("the key is empty")
+				return cli.Usagef("the key is empty")
 			}
-			key, err := keys.decode(args[0])
+			key, err := keys.Decode(args[0])
 			if err != nil {
 				return err
 			}
-			s, err := g.cluster.Status(c.Context(), true /* shards */)
+			s, err := g.Cluster.Status(c.Context(), true /* shards */)
 			if err != nil {
 				return err
 			}
@@ -80,17 +81,17 @@ func newShardCommand(g *globals) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if g.output == "json" {
-				return writeJSON(c.OutOrStdout(), placement)
+			if g.Output == "json" {
+				return cli.WriteJSON(c.OutOrStdout(), placement)
 			}
-			t := newTable(c.OutOrStdout(), "key", "shard", "group", "leader node")
-			t.row(report.PrintableKey(placement.Key), placement.Shard, idText(placement.Group), idText(placement.LeaderNode))
-			return t.flush()
+			t := cli.NewTable(c.OutOrStdout(), "key", "shard", "group", "leader node")
+			t.Row(report.PrintableKey(placement.Key), placement.Shard, cli.IDText(placement.Group), cli.IDText(placement.LeaderNode))
+			return t.Flush()
 		},
 	}
-	keys.add(locate.Flags())
-	g.addOutputFlag(locate)
-	return newParentCommand("shard", "List, find, move and repair shards",
+	keys.Add(locate.Flags())
+	g.AddOutputFlag(locate)
+	return cli.NewParentCommand("shard", "List, find, move and repair shards",
 		`A shard is a part of the key space; the hash of a key, or of its {tag}, decides
 to which shard it belongs. Each shard is served by one group. The planner
 spreads the shards over the groups; move one yourself only if you have a
@@ -99,15 +100,15 @@ reason.`,
 }
 
 // locate finds a key's shard, group and leader in the status.
-func locate(s *flotillav1.ClusterStatus, key string) (locateJSON, error) {
+func locate(s *flotillav1.ClusterStatus, key string) (cli.LocateJSON, error) {
 	if s.ShardsTotal == 0 {
-		return locateJSON{}, fmt.Errorf("the cluster has no shards yet: flotilla status says what it waits for")
+		return cli.LocateJSON{}, fmt.Errorf("the cluster has no shards yet: flotilla status says what it waits for")
 	}
 	sharding := shardmap.Sharding{Shards: int(s.ShardsTotal), Hash: mapcodec.DecodeHash(s.Hash)}
 	if err := sharding.Check(); err != nil {
-		return locateJSON{}, err
+		return cli.LocateJSON{}, err
 	}
-	placement := locateJSON{Key: key, KeyBase64: base64IfBinary(key), Shard: uint64(sharding.Shard([]byte(key)))}
+	placement := cli.LocateJSON{Key: key, KeyBase64: cli.Base64IfBinary(key), Shard: uint64(sharding.Shard([]byte(key)))}
 	for _, shard := range s.Shards {
 		if shard.Shard == placement.Shard {
 			placement.Group = shard.Group
@@ -121,25 +122,25 @@ func locate(s *flotillav1.ClusterStatus, key string) (locateJSON, error) {
 	return placement, nil
 }
 
-func newConfigCommand(g *globals) *cobra.Command {
-	show := withOutput(g, &cobra.Command{
+func newConfigCommand(g *cli.Globals) *cobra.Command {
+	show := cli.WithOutput(g, &cobra.Command{
 		Use:   "show [NUM]",
 		Short: "Show a config: the shards and nodes of each group",
 		Long: `Show config NUM, or the latest. A config assigns each shard to a group. A new
 config takes effect gradually, as the shards move to their new groups: see
 "flotilla move list".`,
-	}, func(ctx context.Context, g *globals, args []string) (*flotillav1.Config, error) {
+	}, func(ctx context.Context, g *cli.Globals, args []string) (*flotillav1.Config, error) {
 		request := new(flotillav1.GetConfigRequest)
 		if len(args) == 1 {
 			num, err := strconv.ParseUint(args[0], 10, 64)
 			if err != nil || num == 0 {
-				return nil, usagef("NUM %q: want a number, 1 or higher", args[0])
+				return nil, cli.Usagef("NUM %q: want a number, 1 or higher", args[0])
 			}
 			request.Num = num
 		}
-		return admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.GetConfig, request)
-	}, toConfigJSON, printConfig)
-	return newParentCommand("config", "Show configs, and recover a lost config group",
+		return admin.Call(ctx, &g.Cluster, flotillav1.ClusterClient.GetConfig, request)
+	}, cli.ToConfigJSON, printConfig)
+	return cli.NewParentCommand("config", "Show configs, and recover a lost config group",
 		`Show which shards are assigned to which group, and recover the config group
 after most of its nodes were lost for good.`,
 		show, newRecoverConfigCommand())
@@ -151,13 +152,13 @@ func printConfig(out io.Writer, config *flotillav1.Config) error {
 	for _, group := range config.Shards {
 		counts[group]++
 	}
-	t := newTable(out, "group", "shards", "nodes")
+	t := cli.NewTable(out, "group", "shards", "nodes")
 	for _, group := range config.Groups {
 		var nodes []string
 		for _, m := range group.Members {
 			nodes = append(nodes, fmt.Sprint(m.NodeId))
 		}
-		t.row(group.Id, counts[group.Id], strings.Join(nodes, " "))
+		t.Row(group.Id, counts[group.Id], strings.Join(nodes, " "))
 	}
-	return t.flush()
+	return t.Flush()
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/bench"
 	"github.com/flotilla-kv/flotilla/internal/ops/partitions"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -78,29 +79,29 @@ func TestJSONCompat(t *testing.T) {
 		"bench":                 bench.Result{},
 		"bench --during-moves":  bench.MovesResult{},
 		"check":                 checkJSON{},
-		"config show":           configJSON{},
+		"config show":           cli.ConfigJSON{},
 		"etcd list":             []etcdJSON{},
 		"events":                []report.Event{},
 		"explain":               report.Explanation{},
 		"get":                   itemJSON{},
-		"group list":            []groupJSON{},
-		"move list":             []moveJSON{},
+		"group list":            []cli.GroupJSON{},
+		"move list":             []cli.MoveJSON{},
 		"move list --queue":     []copyJSON{},
-		"node list":             []nodeJSON{},
+		"node list":             []cli.NodeJSON{},
 		"partitions show":       partitions.Status{},
 		"partitions show --key": keyPartitionJSON{},
-		"plan":                  foresightJSON{},
+		"plan":                  cli.ForesightJSON{},
 		"scan":                  itemJSON{},
 		"shard list":            []listedShardJSON{},
-		"shard move":            orderJSON{},
+		"shard move":            cli.OrderJSON{},
 		"shard list --hot":      []hotShardJSON{},
-		"shard locate":          locateJSON{},
+		"shard locate":          cli.LocateJSON{},
 		"slow":                  []slowJSON{},
 		"node can-stop":         canStopJSON{},
 		"status --check":        statusCheckJSON{},
-		"status":                statusJSON{},
+		"status":                cli.StatusJSON{},
 		"upgrade status":        upgradeJSON{},
-		"version":               versionJSON{},
+		"version":               cli.VersionJSON{},
 		"watch":                 changeJSON{},
 	} {
 		addJSON(offers, "flotilla "+command+" -o json: $", reflect.TypeOf(printed), nil)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 )
 
@@ -56,7 +57,7 @@ func applyConfigSkipping(flags *pflag.FlagSet, file string, skipUnknown bool) er
 			continue
 		}
 		if err := flags.Set(s.name, s.value); err != nil && !skipUnknown {
-			return lineErrorf(file, s.line, "%s = %s: want %s", s.name, s.value, wantedValue(f.Value.Type()))
+			return lineErrorf(file, s.line, "%s = %s: want %s", s.name, s.value, cli.WantedValue(f.Value.Type()))
 		}
 	}
 	return nil
@@ -84,7 +85,7 @@ func readConfig(file string) ([]setting, error) {
 	}
 	decoded, err := textfile.Decode(content)
 	if err != nil {
-		return nil, usagef("--config %s is %w", file, err)
+		return nil, cli.Usagef("--config %s is %w", file, err)
 	}
 	var settings []setting
 	line := 0
@@ -160,5 +161,5 @@ type lineError struct {
 func (e *lineError) Unwrap() error { return e.error }
 
 func lineErrorf(file string, line int, format string, args ...any) error {
-	return &lineError{usagef("%s:%d: %w", file, line, fmt.Errorf(format, args...)), line}
+	return &lineError{cli.Usagef("%s:%d: %w", file, line, fmt.Errorf(format, args...)), line}
 }

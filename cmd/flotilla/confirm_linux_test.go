@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 )
 
 // terminalWith returns a new pseudo-terminal that has a line of input waiting.
@@ -58,7 +60,7 @@ func TestDelOfAPrefixAsks(t *testing.T) {
 			{"scan a/ --reverse --limit 2 --keys-only", "", exitOK, "a/4 a/3 More keys follow. To list them, add --after a/3", "a/1 a/2 a/3 a/4 b"},
 			{"scan a/ --limit 4 --keys-only", "", exitOK, "a/1 a/2 a/3 a/4", "a/1 a/2 a/3 a/4 b"},
 			{"del --prefix a/", "no", exitFailed, `All keys that begin with "a/" will be deleted. Found 4 keys. ` +
-				"The list begins with: a/1 a/2 a/3 Continue? [y/N] flotilla: " + errNotConfirmed.Error(), "a/1 a/2 a/3 a/4 b"},
+				"The list begins with: a/1 a/2 a/3 Continue? [y/N] flotilla: " + cli.ErrNotConfirmed.Error(), "a/1 a/2 a/3 a/4 b"},
 			{"del --prefix a/4 --yes", "no", exitOK, "1", "a/1 a/2 a/3 b"},
 			{"del a/3", "no", exitOK, "1", "a/1 a/2 b"},
 			{"del --prefix a/", "y", exitOK, `All keys that begin with "a/" will be deleted. Found 2 keys. ` +

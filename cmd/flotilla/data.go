@@ -14,25 +14,22 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/client"
-
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-// dataTimeoutDefault is the default of --timeout of the data commands.
-const dataTimeoutDefault = 10 * time.Second
-
 // dataFlags holds the flags of every data command.
 type dataFlags struct {
-	*globals
+	*cli.Globals
 	timeout time.Duration
-	keys    keySyntax
+	keys    cli.KeySyntax
 }
 
 // add gives a data command its shared flags, and makes it call the function run with a client. The client is closed
 // afterwards. Commands that print a result add -o themselves.
 func (d *dataFlags) add(command *cobra.Command, run func(ctx context.Context, c *client.Client, out io.Writer, args []string) error) *cobra.Command {
-	d.keys.add(command.Flags())
-	command.Flags().DurationVar(&d.timeout, "timeout", dataTimeoutDefault, "give up after this time; by default, large transfers get longer")
+	d.keys.Add(command.Flags())
+	command.Flags().DurationVar(&d.timeout, "timeout", cli.DataTimeoutDefault, "give up after this time; by default, large transfers get longer")
 	command.RunE = func(cmd *cobra.Command, args []string) error {
 		return d.withClient(cmd, func(ctx context.Context, c *client.Client) error { return run(ctx, c, cmd.OutOrStdout(), args) })
 	}
@@ -42,16 +39,16 @@ func (d *dataFlags) add(command *cobra.Command, run func(ctx context.Context, c 
 // withClient calls the function work with a new client, within --timeout.
 func (d *dataFlags) withClient(cmd *cobra.Command, work func(context.Context, *client.Client) error) error {
 	if d.timeout <= 0 {
-		return usagef("--timeout %s: want more than 0", d.timeout)
+		return cli.Usagef("--timeout %s: want more than 0", d.timeout)
 	}
-	c, err := d.cluster.NewKV(client.Options{Timeout: d.timeout})
+	c, err := d.Cluster.NewKV(client.Options{Timeout: d.timeout})
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	defer func() { warnOfClientZone(cmd.ErrOrStderr(), c.Map()) }()
+	defer func() { cli.WarnOfClientZone(cmd.ErrOrStderr(), c.Map()) }()
 	hasTimeout := cmd.Flags().Changed("timeout")
-	return d.cluster.WhileReachable(cmd.Context(), c, hasTimeout, func(ctx context.Context) error {
+	return d.Cluster.WhileReachable(cmd.Context(), c, hasTimeout, func(ctx context.Context) error {
 		if hasTimeout { // Otherwise the client's timeout applies, which allows for large values.
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(ctx, d.timeout)
@@ -61,7 +58,7 @@ func (d *dataFlags) withClient(cmd *cobra.Command, work func(context.Context, *c
 	})
 }
 
-func newDataCommands(g *globals) []*cobra.Command {
+func newDataCommands(g *cli.Globals) []*cobra.Command {
 	return []*cobra.Command{
 		newGetCommand(g), newPutCommand(g), newDelCommand(g), newCasCommand(g),
 		newIncrCommand(g), newScanCommand(g), newTxnCommand(g), newWatchCommand(g),
@@ -84,7 +81,7 @@ type itemJSON struct {
 }
 
 func toItemJSON(item client.Item) itemJSON {
-	j := itemJSON{Key: item.Key, KeyBase64: base64IfBinary(item.Key), Value: string(item.Value), Encoding: "utf-8", Version: item.Version}
+	j := itemJSON{Key: item.Key, KeyBase64: cli.Base64IfBinary(item.Key), Value: string(item.Value), Encoding: "utf-8", Version: item.Version}
 	if !utf8.Valid(item.Value) {
 		j.Value, j.Encoding = base64.StdEncoding.EncodeToString(item.Value), "base64"
 	}
@@ -101,7 +98,7 @@ func toItemJSON(item client.Item) itemJSON {
 // writeValue writes the value unchanged, unless out is a terminal. A terminal gets the result of terminalText and a
 // newline, so that control codes in the value have no effect.
 func writeValue(out io.Writer, value []byte) error {
-	if isTerminal(out) {
+	if cli.IsTerminal(out) {
 		_, err := fmt.Fprintln(out, terminalText(value))
 		return err
 	}
@@ -117,8 +114,8 @@ func terminalText(value []byte) string {
 	return strconv.Quote(string(value))
 }
 
-func newGetCommand(g *globals) *cobra.Command {
-	d := &dataFlags{globals: g}
+func newGetCommand(g *cli.Globals) *cobra.Command {
+	d := &dataFlags{Globals: g}
 	var (
 		lease, follower bool
 		stale           time.Duration
@@ -135,7 +132,7 @@ The read is linearizable: it sees every write that was acknowledged before.
 Only --stale gives a weaker guarantee.`,
 		Example: `  flotilla get greeting
   flotilla get greeting -o json`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}, func(ctx context.Context, c *client.Client, out io.Writer, args []string) error {
 		var options []client.ReadOption
 		if lease {
@@ -144,13 +141,13 @@ Only --stale gives a weaker guarantee.`,
 		if follower {
 			options = append(options, client.Follower())
 		}
-		if err := checkNotNegative("--stale", stale); err != nil {
+		if err := cli.CheckNotNegative("--stale", stale); err != nil {
 			return err
 		}
 		if stale > 0 {
 			options = append(options, client.Stale(stale))
 		}
-		key, err := d.keys.decode(args[0])
+		key, err := d.keys.Decode(args[0])
 		if err != nil {
 			return err
 		}
@@ -158,8 +155,8 @@ Only --stale gives a weaker guarantee.`,
 		if err != nil {
 			return err
 		}
-		if g.output == "json" {
-			return writeJSON(out, toItemJSON(item))
+		if g.Output == "json" {
+			return cli.WriteJSON(out, toItemJSON(item))
 		}
 		return writeValue(out, item.Value)
 	})
@@ -167,12 +164,12 @@ Only --stale gives a weaker guarantee.`,
 	command.Flags().BoolVar(&follower, "follower", false, "let any replica serve the read; still linearizable")
 	command.Flags().DurationVar(&stale, "stale", 0, "accept a value that is at most this old, from any replica (0 means never)")
 	command.MarkFlagsMutuallyExclusive("lease", "follower", "stale")
-	g.addOutputFlag(command)
+	g.AddOutputFlag(command)
 	return command
 }
 
-func newPutCommand(g *globals) *cobra.Command {
-	d := &dataFlags{globals: g}
+func newPutCommand(g *cli.Globals) *cobra.Command {
+	d := &dataFlags{Globals: g}
 	var (
 		ttl                 time.Duration
 		ifAbsent, ifPresent bool
@@ -190,12 +187,12 @@ condition holds; otherwise the exit code is 1.`,
 		Example: `  flotilla put greeting 'hello, fleet'
   flotilla put session:7 active --ttl 30m
   flotilla put picture - < picture.png`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}, func(ctx context.Context, c *client.Client, _ io.Writer, args []string) error {
 		var options []client.PutOption
 		switch {
 		case ifVersion < -1:
-			return usagef("--if-version %d: want a version, 0 or -1", ifVersion)
+			return cli.Usagef("--if-version %d: want a version, 0 or -1", ifVersion)
 		case ifAbsent:
 			options = append(options, client.IfAbsent())
 		case ifPresent:
@@ -203,13 +200,13 @@ condition holds; otherwise the exit code is 1.`,
 		case ifVersion >= 0:
 			options = append(options, client.IfVersion(uint64(ifVersion)))
 		}
-		if err := checkNotNegative("--ttl", ttl); err != nil {
+		if err := cli.CheckNotNegative("--ttl", ttl); err != nil {
 			return err
 		}
 		if ttl > 0 {
 			options = append(options, client.TTL(ttl))
 		}
-		key, err := d.keys.decode(args[0])
+		key, err := d.keys.Decode(args[0])
 		if err != nil {
 			return err
 		}
@@ -226,14 +223,6 @@ condition holds; otherwise the exit code is 1.`,
 	command.Flags().Int64Var(&ifVersion, "if-version", -1, "write only if the key has this `VERSION`; 0 means that it does not exist, -1 any version (see get -o json)")
 	command.MarkFlagsMutuallyExclusive("if-absent", "if-present", "if-version")
 	return command
-}
-
-// checkNotNegative returns a usage error if a flag's duration is negative.
-func checkNotNegative(flag string, d time.Duration) error {
-	if d < 0 {
-		return usagef("%s %s: want 0 or more", flag, d)
-	}
-	return nil
 }
 
 // readValueArg returns arg, or the content of standard input if arg is "-". It stops reading when the input exceeds the
@@ -254,7 +243,7 @@ func readValueArg(ctx context.Context, arg string, stdin io.Reader) ([]byte, err
 	select {
 	case in := <-inputs:
 		if len(in.value) > client.StringBytesMax {
-			return nil, usagef("standard input is too long: a value has at most %d bytes", client.StringBytesMax)
+			return nil, cli.Usagef("standard input is too long: a value has at most %d bytes", client.StringBytesMax)
 		}
 		return in.value, in.err
 	case <-ctx.Done(): // The read continues until the process exits.
@@ -262,17 +251,17 @@ func readValueArg(ctx context.Context, arg string, stdin io.Reader) ([]byte, err
 	}
 }
 
-func newCasCommand(g *globals) *cobra.Command {
-	d := &dataFlags{globals: g}
+func newCasCommand(g *cli.Globals) *cobra.Command {
+	d := &dataFlags{Globals: g}
 	return d.add(&cobra.Command{
 		Use:   "cas KEY OLD NEW",
 		Short: "Replace the value of a key if it is still OLD",
 		Long: `Set KEY to NEW if its value is OLD (compare and swap). Otherwise nothing
 changes and the exit code is 1.`,
 		Example: "  flotilla cas leader node1 node2",
-		Args:    checkArgs,
+		Args:    cli.CheckArgs,
 	}, func(ctx context.Context, c *client.Client, _ io.Writer, args []string) error {
-		key, err := d.keys.decode(args[0])
+		key, err := d.keys.Decode(args[0])
 		if err != nil {
 			return err
 		}
@@ -284,8 +273,8 @@ changes and the exit code is 1.`,
 	})
 }
 
-func newIncrCommand(g *globals) *cobra.Command {
-	d := &dataFlags{globals: g}
+func newIncrCommand(g *cli.Globals) *cobra.Command {
+	d := &dataFlags{Globals: g}
 	return d.add(&cobra.Command{
 		Use:   "incr KEY [BY]",
 		Short: "Add to a number and print the result",
@@ -293,17 +282,17 @@ func newIncrCommand(g *globals) *cobra.Command {
 does not exist counts as 0. Write -- before a negative number.`,
 		Example: `  flotilla incr visits
   flotilla incr stock -- -3`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}, func(ctx context.Context, c *client.Client, out io.Writer, args []string) error {
 		delta := int64(1)
 		if len(args) == 2 {
 			var err error
 			delta, err = strconv.ParseInt(args[1], 10, 64)
 			if err != nil {
-				return usagef("BY %q: want a 64-bit integer", args[1])
+				return cli.Usagef("BY %q: want a 64-bit integer", args[1])
 			}
 		}
-		key, err := d.keys.decode(args[0])
+		key, err := d.keys.Decode(args[0])
 		if err != nil {
 			return err
 		}

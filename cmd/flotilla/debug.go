@@ -14,12 +14,13 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/bundle"
 )
 
-func newDebugCommand(g *globals) *cobra.Command {
+func newDebugCommand(g *cli.Globals) *cobra.Command {
 	var cpu time.Duration
 	command := &cobra.Command{
 		Use:   "bundle FILE",
@@ -34,10 +35,10 @@ the names and addresses of nodes and users, and paths of files.
 The command needs no quorum. It needs the rights +flotilla|status and
 +flotilla|change. To include a node that cannot join, name it in --server.`,
 		Example: `  flotilla debug bundle report.tar.gz`,
-		Args:    checkArgs,
+		Args:    cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			if cpu < 0 || cpu > bundle.CPUMax {
-				return usagef("--cpu-profile %v: want 0 to %v", cpu, bundle.CPUMax)
+				return cli.Usagef("--cpu-profile %v: want 0 to %v", cpu, bundle.CPUMax)
 			}
 			var result bundle.Result
 			err := writeNewFile(args[0], c.OutOrStdout(), func(w io.Writer) (err error) {
@@ -57,15 +58,15 @@ The command needs no quorum. It needs the rights +flotilla|status and
 		},
 	}
 	command.Flags().DurationVar(&cpu, "cpu-profile", 5*time.Second, "profile the CPU of each node for this long; 0 means not at all")
-	return newParentCommand("debug", "Collect information for a bug report", "Collect information for a bug report.", command)
+	return cli.NewParentCommand("debug", "Collect information for a bug report", "Collect information for a bug report.", command)
 }
 
 // writeNewFile creates a file that only its owner can read, or writes to stdout if the name is "-". It removes the
 // file after an error.
 func writeNewFile(name string, stdout io.Writer, write func(io.Writer) error) error {
 	if name == "-" {
-		if isTerminal(stdout) {
-			return usagef("stdout is a terminal: redirect it, or name a FILE")
+		if cli.IsTerminal(stdout) {
+			return cli.Usagef("stdout is a terminal: redirect it, or name a FILE")
 		}
 		return write(stdout)
 	}
@@ -82,19 +83,19 @@ func writeNewFile(name string, stdout io.Writer, write func(io.Writer) error) er
 	return nil
 }
 
-func writeBundle(ctx context.Context, g *globals, w io.Writer, cpu time.Duration) (bundle.Result, error) {
-	m, mapErr := admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{AnyHash: true})
-	conns, err := g.cluster.ConnectNodes()
+func writeBundle(ctx context.Context, g *cli.Globals, w io.Writer, cpu time.Duration) (bundle.Result, error) {
+	m, mapErr := admin.Call(ctx, &g.Cluster, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{AnyHash: true})
+	conns, err := g.Cluster.ConnectNodes()
 	if err != nil {
 		return bundle.Result{}, err
 	}
 	defer conns.Close()
 	conns.AddMembers(m.GetClusterId(), m.GetNodes()...)
-	outsiders, _ := g.cluster.Servers() // ConnectNodes has validated the servers.
+	outsiders, _ := g.Cluster.Servers() // ConnectNodes has validated the servers.
 	if mapErr == nil {
-		outsiders = slices.DeleteFunc(outsiders, func(server string) bool { return !hasNoCluster(ctx, g.cluster, server) })
+		outsiders = slices.DeleteFunc(outsiders, func(server string) bool { return !hasNoCluster(ctx, g.Cluster, server) })
 	}
-	result, err := bundle.Write(ctx, w, bundle.Options{Map: m, Outsiders: outsiders, Conn: conns.Conn, CPU: cpu, Version: versionLine()})
+	result, err := bundle.Write(ctx, w, bundle.Options{Map: m, Outsiders: outsiders, Conn: conns.Conn, CPU: cpu, Version: cli.VersionLine()})
 	if mapErr != nil && err != nil && !admin.IsDenied(err) {
 		return result, mapErr // This error says what is wrong with the address.
 	}

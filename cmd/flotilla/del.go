@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
@@ -24,8 +25,8 @@ type delCommand struct {
 	stderr io.Writer
 }
 
-func newDelCommand(g *globals) *cobra.Command {
-	d := &delCommand{dataFlags: dataFlags{globals: g}}
+func newDelCommand(g *cli.Globals) *cobra.Command {
+	d := &delCommand{dataFlags: dataFlags{Globals: g}}
 	command := d.add(&cobra.Command{
 		Use:   "del [KEY...]",
 		Short: "Delete keys",
@@ -49,16 +50,16 @@ half of --timeout.`,
 		PreRunE: d.prepare,
 	}, d.run)
 	command.Flags().StringArrayVar(&d.prefixes, "prefix", nil, "delete all keys that begin with this `PREFIX`")
-	addYesFlag(command)
+	cli.AddYesFlag(command)
 	return command
 }
 
 func checkDelArgs(c *cobra.Command, args []string) error {
 	switch hasPrefix := c.Flags().Changed("prefix"); {
 	case hasPrefix && len(args) > 0:
-		return usagef("unexpected argument %q: --prefix takes one prefix, without a pattern for the shell", args[0])
+		return cli.Usagef("unexpected argument %q: --prefix takes one prefix, without a pattern for the shell", args[0])
 	case !hasPrefix && len(args) == 0:
-		return usagef("missing KEY...; usage: %s KEY..., or %[1]s --prefix PREFIX", c.CommandPath())
+		return cli.Usagef("missing KEY...; usage: %s KEY..., or %[1]s --prefix PREFIX", c.CommandPath())
 	}
 	return nil
 }
@@ -72,10 +73,10 @@ func (d *delCommand) prepare(cmd *cobra.Command, args []string) error {
 	if err := d.decodePrefix(); err != nil {
 		return err
 	}
-	if cannotAsk(cmd) {
-		return usagef("cannot ask, because the standard error is redirected: add --yes to delete the keys without a question")
+	if cli.CannotAsk(cmd) {
+		return cli.Usagef("cannot ask, because the standard error is redirected: add --yes to delete the keys without a question")
 	}
-	if !asks(cmd) {
+	if !cli.Asks(cmd) {
 		return nil
 	}
 	var warning string
@@ -86,27 +87,27 @@ func (d *delCommand) prepare(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
-	return confirm(cmd, warning)
+	return cli.Confirm(cmd, warning)
 }
 
 func (d *delCommand) decodePrefix() error {
 	if len(d.prefixes) > 1 {
-		return usagef("--prefix is given %d times: run the command once for each prefix", len(d.prefixes))
+		return cli.Usagef("--prefix is given %d times: run the command once for each prefix", len(d.prefixes))
 	}
 	arg := d.prefixes[0]
 	d.prefix = arg
-	if err := d.keys.decodeAll(&d.prefix); err != nil {
+	if err := d.keys.DecodeAll(&d.prefix); err != nil {
 		return err
 	}
 	switch isEncoded := d.prefix != arg; {
 	case d.prefix == "":
-		return usagef("--prefix is empty, which would delete all keys")
+		return cli.Usagef("--prefix is empty, which would delete all keys")
 	case isEncoded:
 	case strings.HasPrefix(arg, "--"):
 		// An unset variable of a script makes the next flag the prefix.
-		return usagef("--prefix needs a value before %s", report.Printable(arg))
+		return cli.Usagef("--prefix needs a value before %s", report.Printable(arg))
 	case strings.Contains(arg, "*"):
-		return usagef("--prefix %s: a prefix is not a pattern, so omit the *", report.PrintableKey(arg))
+		return cli.Usagef("--prefix %s: a prefix is not a pattern, so omit the *", report.PrintableKey(arg))
 	}
 	return nil
 }
@@ -192,7 +193,7 @@ func (d *delCommand) deletePrefix(ctx context.Context, c *client.Client) (existe
 
 func (d *delCommand) deleteKeys(ctx context.Context, c *client.Client, keys []string) (existedCount uint64, err error) {
 	for i := range keys { // Check all keys before deleting any.
-		if err := d.keys.decodeAll(&keys[i]); err != nil {
+		if err := d.keys.DecodeAll(&keys[i]); err != nil {
 			return 0, err
 		}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/devcluster"
 	"github.com/flotilla-kv/flotilla/internal/base/hosts"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -20,7 +21,7 @@ type devOptions struct {
 	log      logFlags
 }
 
-func newDevCommand(g *globals) *cobra.Command {
+func newDevCommand(g *cli.Globals) *cobra.Command {
 	var o devOptions
 	command := &cobra.Command{
 		Use:   "dev",
@@ -49,7 +50,7 @@ writes them 200 times a second. It prints the results every 10 seconds.`,
 		Example: `  flotilla dev
   flotilla dev --load --auto-groups --replace-after 10s
   flotilla dev --nodes 5 --data-dir ./data`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			logger, err := o.log.logger(c.ErrOrStderr())
 			if err != nil {
@@ -58,12 +59,12 @@ writes them 200 times a second. It prints the results every 10 seconds.`,
 			warnOfServerSettings(logger, c.Flags())
 			o.IsFlagSet = c.Flags().Changed
 			if err := o.check(); err != nil {
-				return newUsageError(err)
+				return cli.NewUsageError(err)
 			}
 			if err := o.resolveEtcd(c.Context()); err != nil {
-				return newUsageError(err)
+				return cli.NewUsageError(err)
 			}
-			if err := refuseTLSFlags(c.Flags()); err != nil {
+			if err := cli.RefuseTLSFlags(c.Flags()); err != nil {
 				return err
 			}
 			o.CPU = tuneRuntime(c.Context(), o.Memory).cpuWithin(0 /* configured */)

@@ -10,11 +10,12 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/devcluster"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/devcontrol"
 )
 
-func newDevAddCommand(g *globals) *cobra.Command {
+func newDevAddCommand(g *cli.Globals) *cobra.Command {
 	return asDevRequest(g, &cobra.Command{
 		Use:   "add [N]",
 		Short: "Add nodes to the running development cluster",
@@ -31,13 +32,13 @@ grown may exceed it until it is restarted.`,
 		}
 		var err error
 		if r.Count, err = strconv.Atoi(args[0]); err != nil || r.Count < 1 {
-			return r, usagef("N %q: want the number of nodes to add, 1 or higher", args[0])
+			return r, cli.Usagef("N %q: want the number of nodes to add, 1 or higher", args[0])
 		}
 		return r, nil
 	})
 }
 
-func newDevKillCommand(g *globals) *cobra.Command {
+func newDevKillCommand(g *cli.Globals) *cobra.Command {
 	return asDevRequest(g, &cobra.Command{
 		Use:   "kill NODE",
 		Short: "Kill a node of the running development cluster",
@@ -50,7 +51,7 @@ hands nothing over. Its data stays for "flotilla dev start".`,
 	})
 }
 
-func newDevStartCommand(g *globals) *cobra.Command {
+func newDevStartCommand(g *cli.Globals) *cobra.Command {
 	return asDevRequest(g, &cobra.Command{
 		Use:   "start NODE",
 		Short: "Start a killed node of the running development cluster",
@@ -64,13 +65,13 @@ killed too, it waits for 5 seconds at most.`,
 }
 
 // asDevRequest makes a command send the request that the function parse returns to a running flotilla dev.
-func asDevRequest(g *globals, command *cobra.Command, parse func(args []string) (devcontrol.Request, error)) *cobra.Command {
+func asDevRequest(g *cli.Globals, command *cobra.Command, parse func(args []string) (devcontrol.Request, error)) *cobra.Command {
 	var choice devChoice
 	command.Long += `
 
 Only the user who runs "flotilla dev" can do this, with the same TMPDIR. If
 several are running, --base-port or --server chooses one.`
-	command.Args = checkArgs
+	command.Args = cli.CheckArgs
 	command.Flags().IntVar(&choice.basePort, "base-port", 0, "act on the cluster with this --base-port (default: that of --server, or the only one)")
 	command.RunE = func(c *cobra.Command, args []string) error {
 		request, err := parse(args)
@@ -79,7 +80,7 @@ several are running, --base-port or --server chooses one.`
 		}
 		switch {
 		case c.Flags().Changed("base-port") && choice.basePort < 1:
-			return usagef("--base-port %d: want the base port of a running flotilla dev", choice.basePort)
+			return cli.Usagef("--base-port %d: want the base port of a running flotilla dev", choice.basePort)
 		case choice.basePort == 0 && (c.Flags().Changed("server") || os.Getenv("FLOTILLA_SERVER") != ""):
 			if choice.serverPort, err = localServerPort(g); err != nil {
 				return err
@@ -100,8 +101,8 @@ several are running, --base-port or --server chooses one.`
 }
 
 // localServerPort returns the port of the first address in --server, which must be one that flotilla dev can have.
-func localServerPort(g *globals) (int, error) {
-	servers, err := g.cluster.Servers()
+func localServerPort(g *cli.Globals) (int, error) {
+	servers, err := g.Cluster.Servers()
 	if err != nil {
 		return 0, err
 	}
@@ -122,7 +123,7 @@ func (d devChoice) among(running []int) (int, error) {
 	for _, port := range running {
 		flags = append(flags, fmt.Sprint("--base-port ", port))
 	}
-	advice := "use " + joinWords(flags, "or")
+	advice := "use " + cli.JoinWords(flags, "or")
 	switch {
 	case len(running) == 0:
 		return 0, errors.New("flotilla dev is not running: start it in another terminal, as the same user and with the same TMPDIR")

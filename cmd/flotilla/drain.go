@@ -11,13 +11,14 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-func newDrainCommand(g *globals) *cobra.Command {
+func newDrainCommand(g *cli.Globals) *cobra.Command {
 	drain := &cobra.Command{
 		Use:   "drain [NODE...]",
 		Short: "Move all replicas off nodes, so that you can stop them",
@@ -36,17 +37,17 @@ see "flotilla node maintain".`,
 		Example: `  flotilla node drain n3 n4 --wait
   flotilla node drain --zone west --dry-run
   flotilla node drain n3 --back`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}
 	dryRun := dryRunFlag(drain)
-	addYesFlag(drain)
+	cli.AddYesFlag(drain)
 	back := drain.Flags().Bool("back", false, "end the drain and its copies, so that the nodes get replicas again")
 	zones := drain.Flags().StringArray("zone", nil, "drain all nodes that are now in this `ZONE`")
 	drain.RunE = func(c *cobra.Command, args []string) error {
 		if (len(args) == 0) == (len(*zones) == 0) {
-			return usagef("want either NODE or --zone; usage: flotilla node drain NODE..., or --zone ZONE")
+			return cli.Usagef("want either NODE or --zone; usage: flotilla node drain NODE..., or --zone ZONE")
 		}
-		m, err := g.cluster.Map(c.Context())
+		m, err := g.Cluster.Map(c.Context())
 		if err != nil {
 			return err
 		}
@@ -59,7 +60,7 @@ see "flotilla node maintain".`,
 		if err != nil {
 			return err
 		}
-		r.DryRun, g.order.Nodes = *dryRun, ids
+		r.DryRun, g.Order.Nodes = *dryRun, ids
 		state := "is being drained"
 		if *back {
 			state = "is no longer being drained"
@@ -68,8 +69,8 @@ see "flotilla node maintain".`,
 				pursueEndOfCopies(g, copiesOfDrain(nodes))
 			}
 		} else {
-			g.pursue(goal.Drained(ids...))
-			if err := confirmIfRisky(c, g, report.Order{LeavingNodes: ids}); err != nil {
+			g.Pursue(goal.Drained(ids...))
+			if err := cli.ConfirmIfRisky(c, g, report.Order{LeavingNodes: ids}); err != nil {
 				return err
 			}
 		}
@@ -77,7 +78,7 @@ see "flotilla node maintain".`,
 			return strings.Join(report.ConvertAll(nodes, func(n *flotillav1.Node) string { return fmt.Sprintf("node %d (%s) %s", n.Id, n.Name, state) }), "\n")
 		})
 	}
-	return asOrder(g, drain, "all replicas of the nodes are on other nodes")
+	return cli.AsOrder(g, drain, "all replicas of the nodes are on other nodes")
 }
 
 // copiesOfDrain selects the learners that the end of a drain abandons. The nodes must be from before that order.
@@ -92,13 +93,13 @@ func copiesOfDrain(nodes []*flotillav1.Node) func(*flotillav1.Group, *flotillav1
 }
 
 // pursueEndOfCopies makes --wait wait for the selected learners among those that exist right after the order.
-func pursueEndOfCopies(g *globals, isSelected func(*flotillav1.Group, *flotillav1.GroupMember) bool) {
-	g.order.await = func(ctx context.Context, stderr io.Writer) error {
-		m, err := g.cluster.Map(ctx)
+func pursueEndOfCopies(g *cli.Globals, isSelected func(*flotillav1.Group, *flotillav1.GroupMember) bool) {
+	g.Order.Await = func(ctx context.Context, stderr io.Writer) error {
+		m, err := g.Cluster.Map(ctx)
 		if err != nil {
 			return err
 		}
-		return awaitGoal(ctx, g, goal.CopiesEnded(m, isSelected), stderr)
+		return cli.AwaitGoal(ctx, g, goal.CopiesEnded(m, isSelected), stderr)
 	}
 }
 
@@ -114,7 +115,7 @@ func selectNodes(m *flotillav1.ShardMap, names, zones []string) (nodes []*flotil
 	for _, zone := range zones {
 		inZone := slices.DeleteFunc(slices.Clone(m.Nodes), func(n *flotillav1.Node) bool { return n.Zone != zone })
 		if zone == "" {
-			return nil, usagef("--zone is empty: want the name of a zone")
+			return nil, cli.Usagef("--zone is empty: want the name of a zone")
 		}
 		if len(inZone) == 0 {
 			known := slices.Compact(slices.Sorted(slices.Values(report.ConvertAll(m.Nodes, (*flotillav1.Node).GetZone))))

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
@@ -24,8 +25,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/userfile"
 )
 
-func newEtcdCommand(g *globals) *cobra.Command {
-	return newParentCommand("etcd", "Create, list, change, import and delete virtual etcds",
+func newEtcdCommand(g *cli.Globals) *cobra.Command {
+	return cli.NewParentCommand("etcd", "Create, list, change, import and delete virtual etcds",
 		`A virtual etcd behaves like an etcd cluster of its own, and lives in one shard.
 Clients reach it at the nodes that have --etcd-listen. The first label of the host
 name chooses it: team-a.etcd.example is the virtual etcd team-a. With an IP address or
@@ -38,13 +39,13 @@ These commands need a user without restrictions.`,
 
 // withEtcdClient calls the function run with a key-value client. If a right is missing, the error says which rights
 // the etcd commands need.
-func withEtcdClient(ctx context.Context, g *globals, run func(context.Context, *client.Client) error) error {
-	c, err := g.cluster.NewKV(client.Options{Timeout: dataTimeoutDefault})
+func withEtcdClient(ctx context.Context, g *cli.Globals, run func(context.Context, *client.Client) error) error {
+	c, err := g.Cluster.NewKV(client.Options{Timeout: cli.DataTimeoutDefault})
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	err = g.cluster.WhileReachable(ctx, c, false /* awaitClosedPorts */, func(ctx context.Context) error { return run(ctx, c) })
+	err = g.Cluster.WhileReachable(ctx, c, false /* awaitClosedPorts */, func(ctx context.Context) error { return run(ctx, c) })
 	if admin.IsDenied(err) {
 		return fmt.Errorf("flotilla etcd needs a user without restrictions (~* &* +@all): %w", err)
 	}
@@ -68,7 +69,7 @@ func withoutCode(err error) error {
 func etcdNames(args []string) ([]string, error) {
 	for _, name := range args {
 		if err := store.CheckName(name); err != nil {
-			return nil, newUsageError(err)
+			return nil, cli.NewUsageError(err)
 		}
 	}
 	return slices.Compact(slices.Sorted(slices.Values(args))), nil
@@ -163,7 +164,7 @@ func (l *etcdLimits) add(c *cobra.Command, showDefaults bool) {
 
 // read validates the flags and returns the settings. A setting whose flag is not given is 0.
 func (l *etcdLimits) read(c *cobra.Command) (store.Settings, error) {
-	warnOfSizes(c, "max-bytes", "max-request-bytes")
+	cli.WarnOfSizes(c, "max-bytes", "max-request-bytes")
 	s := l.Settings
 	s.MaxBytes, _ = bytesize.Parse(l.bytes) // An invalid size yields 0, which is refused below.
 	s.MaxRequestBytes, _ = bytesize.Parse(l.requestBytes)
@@ -181,7 +182,7 @@ func (l *etcdLimits) read(c *cobra.Command) (store.Settings, error) {
 		{"keep-revisions", "0 or more", s.KeepRevisions >= 0},
 	} {
 		if flag := c.Flag(f.name); flag.Changed && !f.valid {
-			return s, usagef("--%s %q: want %s", f.name, flag.Value, f.want)
+			return s, cli.Usagef("--%s %q: want %s", f.name, flag.Value, f.want)
 		}
 	}
 	if c.Flag("keep-revisions").Changed && s.KeepRevisions == 0 {
@@ -191,7 +192,7 @@ func (l *etcdLimits) read(c *cobra.Command) (store.Settings, error) {
 }
 
 // withClientFor is like withEtcdClient, but refuses settings for which the cluster's feature level is too low.
-func withClientFor(ctx context.Context, g *globals, s store.Settings, run func(context.Context, *client.Client) error) error {
+func withClientFor(ctx context.Context, g *cli.Globals, s store.Settings, run func(context.Context, *client.Client) error) error {
 	return withEtcdClient(ctx, g, func(ctx context.Context, c *client.Client) error {
 		m, err := c.WaitMap(ctx)
 		if err != nil {
@@ -204,7 +205,7 @@ func withClientFor(ctx context.Context, g *globals, s store.Settings, run func(c
 	})
 }
 
-func newEtcdCreateCommand(g *globals) *cobra.Command {
+func newEtcdCreateCommand(g *cli.Globals) *cobra.Command {
 	var limits etcdLimits
 	command := &cobra.Command{
 		Use:   "create NAME...",
@@ -220,11 +221,11 @@ etcds. For read-only access, run:
   flotilla user set CN on '%R~etcd:{NAME}' '+flotilla|etcd'`,
 		Example: `  flotilla etcd create team-a team-b
   flotilla etcd create team-c --max-bytes 512MiB --user team-c-apiserver`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}
 	limits.add(command, true /* showDefaults */)
 	user := command.Flags().String("user", "", "let the user or certificate with this `NAME` read and write these etcds")
-	g.addOutputFlag(command)
+	g.AddOutputFlag(command)
 	command.RunE = func(cmd *cobra.Command, args []string) error {
 		settings, err := limits.read(cmd)
 		if err != nil {
@@ -270,21 +271,21 @@ func abbreviateNames(names []string) string {
 	if len(names) > shownMax {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:shownMax], ", "), len(names)-shownMax)
 	}
-	return joinWords(names, "and")
+	return cli.JoinWords(names, "and")
 }
 
 // printEtcds prints the virtual etcds that a command has created, changed or deleted.
-func printEtcds(g *globals, out io.Writer, verb string, etcds []etcdJSON) error {
-	if g.output == "json" {
-		return writeJSON(out, etcds)
+func printEtcds(g *cli.Globals, out io.Writer, verb string, etcds []etcdJSON) error {
+	if g.Output == "json" {
+		return cli.WriteJSON(out, etcds)
 	}
 	_, err := fmt.Fprintf(out, "%s %s: %s\n", verb, report.CountWithNoun(len(etcds), "virtual etcd"), abbreviateNames(namesOf(etcds)))
 	return err
 }
 
 // grantEtcds prints how clients reach new etcds. If user is not empty, it also gives that user access to them.
-func grantEtcds(ctx context.Context, g *globals, stderr io.Writer, user string, etcds []etcdJSON) error {
-	if g.output != "json" {
+func grantEtcds(ctx context.Context, g *cli.Globals, stderr io.Writer, user string, etcds []etcdJSON) error {
+	if g.Output != "json" {
 		printEtcdAdvice(stderr, etcds, user != "")
 	}
 	if user == "" {
@@ -316,8 +317,8 @@ func printEtcdAdvice(stderr io.Writer, etcds []etcdJSON, hasUser bool) {
 	}
 }
 
-func newEtcdListCommand(g *globals) *cobra.Command {
-	return withOutput(g, &cobra.Command{
+func newEtcdListCommand(g *cli.Globals) *cobra.Command {
+	return cli.WithOutput(g, &cobra.Command{
 		Use:   "list [NAME...]",
 		Short: "List virtual etcds with their sizes and shards",
 		Long: `List all virtual etcds, or those that are named. SIZE includes the history that is
@@ -326,7 +327,7 @@ all else in its shard. -o json also shows the other limits.`,
 	}, listEtcds, func(etcds []etcdJSON) []etcdJSON { return etcds }, printEtcdTable)
 }
 
-func listEtcds(ctx context.Context, g *globals, args []string) (etcds []etcdJSON, err error) {
+func listEtcds(ctx context.Context, g *cli.Globals, args []string) (etcds []etcdJSON, err error) {
 	names, err := etcdNames(args)
 	if err != nil {
 		return nil, err
@@ -374,7 +375,7 @@ func scanEtcds(ctx context.Context, c *client.Client) (names []string, err error
 }
 
 func printEtcdTable(out io.Writer, etcds []etcdJSON) error {
-	t := newTable(out, "name", "revision", "keys", "leases", "size", "limit", "shard", "group")
+	t := cli.NewTable(out, "name", "revision", "keys", "leases", "size", "limit", "shard", "group")
 	for _, e := range etcds {
 		revision := fmt.Sprint(e.Revision)
 		if e.Importing {
@@ -383,12 +384,12 @@ func printEtcdTable(out io.Writer, etcds []etcdJSON) error {
 		if e.Damaged {
 			revision = "damaged"
 		}
-		t.row(e.Name, revision, e.Keys, e.Leases, bytesize.Text(e.Bytes), bytesize.Text(e.MaxBytes), e.Shard, e.Group)
+		t.Row(e.Name, revision, e.Keys, e.Leases, bytesize.Text(e.Bytes), bytesize.Text(e.MaxBytes), e.Shard, e.Group)
 	}
-	return t.flush()
+	return t.Flush()
 }
 
-func newEtcdSetCommand(g *globals) *cobra.Command {
+func newEtcdSetCommand(g *cli.Globals) *cobra.Command {
 	var limits etcdLimits
 	command := &cobra.Command{
 		Use:   "set NAME...",
@@ -400,17 +401,17 @@ With --keep-revisions, the etcd compacts its history within seconds, also if it 
 full already. Older revisions are then gone for good.`,
 		Example: `  flotilla etcd set team-a --max-bytes 4GiB
   flotilla etcd set team-b --keep-revisions 10000`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}
 	limits.add(command, false /* showDefaults */)
-	g.addOutputFlag(command)
+	g.AddOutputFlag(command)
 	command.RunE = func(cmd *cobra.Command, args []string) error {
 		settings, err := limits.read(cmd)
 		if err != nil {
 			return err
 		}
 		if settings == (store.Settings{}) {
-			return usagef("missing a limit to change, such as --max-bytes")
+			return cli.Usagef("missing a limit to change, such as --max-bytes")
 		}
 		names, err := etcdNames(args)
 		if err != nil {
@@ -429,7 +430,7 @@ full already. Older revisions are then gone for good.`,
 	return command
 }
 
-func newEtcdDeleteCommand(g *globals) *cobra.Command {
+func newEtcdDeleteCommand(g *cli.Globals) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "delete NAME...",
 		Short: "Delete virtual etcds with all their keys",
@@ -440,10 +441,10 @@ incomplete import does not need that flag.
 Users keep their rules, so they can use a new etcd of the same name. The etcd
 default is created again, empty, when a client uses it.`,
 		Example: "  flotilla etcd delete team-a --accept-loss",
-		Args:    checkArgs,
+		Args:    cli.CheckArgs,
 	}
 	acceptLoss := command.Flags().Bool("accept-loss", false, "delete them even if they have keys")
-	g.addOutputFlag(command)
+	g.AddOutputFlag(command)
 	command.RunE = func(cmd *cobra.Command, args []string) error {
 		names, err := etcdNames(args)
 		if err != nil {

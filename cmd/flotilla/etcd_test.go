@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/serve"
 	"github.com/flotilla-kv/flotilla/internal/etcd/snapshot"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
@@ -123,7 +124,7 @@ func TestEtcdCommands(t *testing.T) {
 	e.expect("put etcd:{string} x", exitOK)
 	e.expect("etcd create string", exitFailed, "not a virtual etcd")
 	e.expect("etcd delete string --accept-loss", exitFailed, "not a virtual etcd")
-	var placement locateJSON
+	var placement cli.LocateJSON
 	e.must(json.Unmarshal([]byte(e.expect("shard locate etcd:{a} -o json", exitOK)), &placement))
 	etcds := e.list()
 	want := etcdJSON{Name: "a", Revision: 2, Keys: 1, Bytes: etcds[0].Bytes, Shard: uint64(placement.Shard), Group: uint64(placement.Group),

@@ -4,19 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strconv"
 
 	"github.com/spf13/cobra"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/etcd/snapshot"
-	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-func newEtcdImportCommand(g *globals) *cobra.Command {
+func newEtcdImportCommand(g *cli.Globals) *cobra.Command {
 	var limits etcdLimits
 	command := &cobra.Command{
 		Use:   "import NAME FILE",
@@ -32,14 +31,14 @@ Clients cannot use the etcd until the import is complete. If the import fails,
 the etcd is removed again.`,
 		Example: `  etcdctl snapshot save team-a.db
   flotilla etcd import team-a team-a.db`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}
 	limits.add(command, true /* showDefaults */)
 	user := command.Flags().String("user", "", "let the user or certificate with this `NAME` read and write the etcd")
-	var bump revisionBump
+	var bump cli.RevisionBump
 	command.Flags().Var(&bump, "bump-revision", "raise the revision by `N`, if clients have seen later ones than the file has")
 	acceptLoss := command.Flags().Bool("accept-loss", false, "import member/snap/db even if member/wal has later writes")
-	g.addOutputFlag(command)
+	g.AddOutputFlag(command)
 	command.RunE = func(cmd *cobra.Command, args []string) error {
 		name, path, out, stderr := args[0], args[1], cmd.OutOrStdout(), cmd.ErrOrStderr()
 		settings, err := limits.read(cmd)
@@ -68,8 +67,8 @@ the etcd is removed again.`,
 				return fmt.Errorf("%s is not imported: %w", path, withoutCode(err))
 			}
 			created := []etcdJSON{toEtcdJSON(c, name, info)}
-			if g.output == "json" {
-				err = writeJSON(out, created)
+			if g.Output == "json" {
+				err = cli.WriteJSON(out, created)
 			} else {
 				_, err = fmt.Fprintf(out, "imported %s: %s and %s at revision %d\n",
 					name, report.CountWithNoun(int(info.Keys), "key"), report.CountWithNoun(int(info.Leases), "lease"), info.Revision)
@@ -85,22 +84,3 @@ the etcd is removed again.`,
 	}
 	return command
 }
-
-// revisionBump is the value of --bump-revision.
-type revisionBump int64
-
-// Set implements pflag.Value.
-func (b *revisionBump) Set(text string) error {
-	n, err := strconv.ParseInt(text, 10, 64)
-	if err != nil || n < 1 || n > store.IncrementMax {
-		return fmt.Errorf("want a number from 1 to %d", int64(store.IncrementMax))
-	}
-	*b = revisionBump(n)
-	return nil
-}
-
-// String implements pflag.Value.
-func (b *revisionBump) String() string { return strconv.FormatInt(int64(*b), 10) }
-
-// Type implements pflag.Value.
-func (*revisionBump) Type() string { return "revisions" }

@@ -10,11 +10,12 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-func newEventsCommand(g *globals) *cobra.Command {
+func newEventsCommand(g *cli.Globals) *cobra.Command {
 	request := new(flotillav1.ListEventsRequest)
 	var all, people bool
 	command := &cobra.Command{
@@ -34,14 +35,14 @@ For more about one decision, run "flotilla explain decision" with the number in
 the DECISION column.`,
 		Example: `  flotilla events --people
   flotilla events --all --limit 20`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			limit := int(request.Limit)
-			isGrouped := !all && g.output != "json"
+			isGrouped := !all && g.Output != "json"
 			if isGrouped || people {
 				request.Limit = 0 // The limit counts lines, not the events that the node has.
 			}
-			response, err := admin.Call(c.Context(), &g.cluster, flotillav1.ClusterClient.ListEvents, request)
+			response, err := admin.Call(c.Context(), &g.Cluster, flotillav1.ClusterClient.ListEvents, request)
 			if err != nil {
 				return err
 			}
@@ -49,11 +50,11 @@ the DECISION column.`,
 			if people {
 				// Releases up to 0.6.0 only name the user.
 				events = slices.DeleteFunc(events, func(e *flotillav1.Event) bool { return !e.ByPerson && e.User == "" })
-				sortClears(events)
+				cli.SortClears(events)
 			}
 			switch out, stderr := c.OutOrStdout(), c.ErrOrStderr(); {
-			case g.output == "json":
-				return writeJSON(out, report.ConvertAll(newest(events, limit), report.ToEvent))
+			case g.Output == "json":
+				return cli.WriteJSON(out, report.ConvertAll(newest(events, limit), report.ToEvent))
 			case people && all:
 				return printDeeds(out, stderr, report.ConvertAll(events, newEventGroup), limit)
 			case people:
@@ -69,30 +70,17 @@ the DECISION column.`,
 	command.Flags().Uint32Var(&request.Limit, "limit", 100, "list at most this many lines, the newest (0 means all that are kept)")
 	command.Flags().BoolVar(&all, "all", false, "print every event on a line of its own")
 	command.Flags().BoolVar(&people, "people", false, "list only what people did: orders, and clears of ranges of keys")
-	g.addOutputFlag(command)
+	g.AddOutputFlag(command)
 	return command
-}
-
-// sortClears sorts the clears by their time, and leaves all other events in their places. The nodes report clears in the
-// background, so the IDs may have another order.
-func sortClears(events []*flotillav1.Event) {
-	clears := slices.DeleteFunc(slices.Clone(events), func(e *flotillav1.Event) bool { return e.Cleared == nil })
-	// The times of clears are in UTC, and have a fixed length.
-	slices.SortStableFunc(clears, func(a, b *flotillav1.Event) int { return strings.Compare(a.Time, b.Time) })
-	for i, e := range events {
-		if e.Cleared != nil {
-			events[i], clears = clears[0], clears[1:]
-		}
-	}
 }
 
 // printEvents prints one line for each event. If the limit cut off older events, it says so on stderr.
 func printEvents(out, stderr io.Writer, events []*flotillav1.Event, r *flotillav1.ListEventsRequest) error {
-	t := newTable(out, "id", "time", "decision", "kind", "subject", "user", "reason")
+	t := cli.NewTable(out, "id", "time", "decision", "kind", "subject", "user", "reason")
 	for _, e := range events {
-		t.row(e.Id, e.Time, idText(e.Decision), e.Kind, report.SubjectText(e), author(e.User), report.ReasonText(e))
+		t.Row(e.Id, e.Time, cli.IDText(e.Decision), e.Kind, report.SubjectText(e), author(e.User), report.ReasonText(e))
 	}
-	if err := t.flush(); err != nil {
+	if err := t.Flush(); err != nil {
 		return err
 	}
 	if len(events) > 0 && len(events) == int(r.Limit) && events[0].Id > r.After+1 {
@@ -229,26 +217,26 @@ func newest[T any](list []T, limit int) []T {
 
 // printEventGroups prints the newest groups. If the limit cuts off older ones, it says so on stderr.
 func printEventGroups(out, stderr io.Writer, groups []*eventGroup, limit int) error {
-	t := newTable(out, "id", "time", "decision", "kind", "subject", "outcome", "user", "reason")
+	t := cli.NewTable(out, "id", "time", "decision", "kind", "subject", "outcome", "user", "reason")
 	shown := newest(groups, limit)
 	for _, s := range shown {
-		t.row(s.latest.Id, s.latest.Time, idText(s.decision), s.kind, s.subject(), s.outcome(), author(s.user), s.reason())
+		t.Row(s.latest.Id, s.latest.Time, cli.IDText(s.decision), s.kind, s.subject(), s.outcome(), author(s.user), s.reason())
 	}
 	return flushEvents(t, stderr, len(groups)-len(shown), "--limit and --people")
 }
 
 // printDeeds is like printEventGroups, for orders and clears.
 func printDeeds(out, stderr io.Writer, groups []*eventGroup, limit int) error {
-	t := newTable(out, "id", "time", "user", "host", "kind", "subject", "reason")
+	t := cli.NewTable(out, "id", "time", "user", "host", "kind", "subject", "reason")
 	shown := newest(groups, limit)
 	for _, s := range shown {
-		t.row(s.latest.Id, s.latest.Time, author(s.user), cmp.Or(s.latest.Host, "-"), s.latest.Kind, s.subject(), s.reason())
+		t.Row(s.latest.Id, s.latest.Time, author(s.user), cmp.Or(s.latest.Host, "-"), s.latest.Kind, s.subject(), s.reason())
 	}
 	return flushEvents(t, stderr, len(groups)-len(shown), "--limit")
 }
 
-func flushEvents(t *table, stderr io.Writer, omitted int, flags string) error {
-	if err := t.flush(); err != nil {
+func flushEvents(t *cli.Table, stderr io.Writer, omitted int, flags string) error {
+	if err := t.Flush(); err != nil {
 		return err
 	}
 	if omitted > 0 {

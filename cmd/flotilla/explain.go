@@ -10,12 +10,13 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-func newExplainCommand(g *globals) *cobra.Command {
-	command := withOutput(g, &cobra.Command{
+func newExplainCommand(g *cli.Globals) *cobra.Command {
+	command := cli.WithOutput(g, &cobra.Command{
 		Use:   "explain shard|group|node|decision ID",
 		Short: "Explain why something is where it is, or why it was decided or refused",
 		Long: `Explain the state of a shard, group or node: where it is, since when and why,
@@ -29,12 +30,12 @@ decisions.`,
   flotilla explain node n2
   flotilla explain decision 12
   flotilla explain access app SET app:1 x`,
-	}, func(ctx context.Context, g *globals, args []string) (*flotillav1.Explanation, error) {
+	}, func(ctx context.Context, g *cli.Globals, args []string) (*flotillav1.Explanation, error) {
 		r, err := explainRequest(ctx, g, args[0], args[1])
 		if err != nil {
 			return nil, err
 		}
-		return admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.Explain, r)
+		return admin.Call(ctx, &g.Cluster, flotillav1.ClusterClient.Explain, r)
 	}, report.ToExplanation, printExplanation)
 	command.Args = checkExplainArgs
 	command.AddCommand(newExplainAccessCommand(g))
@@ -46,25 +47,25 @@ var explainSubjects = []string{"shard", "group", "node", "decision"}
 
 func checkExplainArgs(c *cobra.Command, args []string) error {
 	if len(args) == 1 && !slices.Contains(explainSubjects, args[0]) {
-		return usagef("missing %s before %q", joinWords(explainSubjects, "or"), args[0])
+		return cli.Usagef("missing %s before %q", cli.JoinWords(explainSubjects, "or"), args[0])
 	}
-	return checkArgs(c, args)
+	return cli.CheckArgs(c, args)
 }
 
-func explainRequest(ctx context.Context, g *globals, kind, id string) (*flotillav1.ExplainRequest, error) {
+func explainRequest(ctx context.Context, g *cli.Globals, kind, id string) (*flotillav1.ExplainRequest, error) {
 	if kind == "node" {
-		node, err := g.cluster.Node(ctx, id)
+		node, err := g.Cluster.Node(ctx, id)
 		if err != nil {
 			return nil, err
 		}
 		return &flotillav1.ExplainRequest{What: &flotillav1.ExplainRequest_Node{Node: node.GetId()}}, nil
 	}
-	n, err := parseNumber("ID", id)
+	n, err := cli.ParseNumber("ID", id)
 	switch {
 	case !slices.Contains(explainSubjects, kind):
-		return nil, usagef("unknown subject %q: want shard, group, node, decision or access", kind)
+		return nil, cli.Usagef("unknown subject %q: want shard, group, node, decision or access", kind)
 	case err != nil && kind == "shard":
-		return nil, usagef(`%v; "flotilla shard locate KEY" shows the shard of a key`, err)
+		return nil, cli.Usagef(`%v; "flotilla shard locate KEY" shows the shard of a key`, err)
 	case err != nil:
 		return nil, err
 	case kind == "shard":
@@ -82,7 +83,7 @@ func printExplanation(out io.Writer, x *flotillav1.Explanation) error {
 	}
 	if len(x.Candidates) > 0 {
 		fmt.Fprintln(out)
-		t := newTable(out, "candidate", "chosen", "for", "against")
+		t := cli.NewTable(out, "candidate", "chosen", "for", "against")
 		for _, c := range x.Candidates {
 			name := fmt.Sprint(c.Id)
 			if c.Name != "" {
@@ -92,19 +93,19 @@ func printExplanation(out io.Writer, x *flotillav1.Explanation) error {
 			if c.Chosen {
 				chosen = "yes"
 			}
-			t.row(name, chosen, joinReasons(c.For), joinReasons(c.Against))
+			t.Row(name, chosen, joinReasons(c.For), joinReasons(c.Against))
 		}
-		if err := t.flush(); err != nil {
+		if err := t.Flush(); err != nil {
 			return err
 		}
 	}
 	if len(x.Events) > 0 {
 		fmt.Fprintln(out)
-		t := newTable(out, "event", "time", "decision", "kind", "user", "reason")
+		t := cli.NewTable(out, "event", "time", "decision", "kind", "user", "reason")
 		for _, e := range x.Events {
-			t.row(e.Id, e.Time, idText(e.Decision), e.Kind, author(e.User), e.Reason)
+			t.Row(e.Id, e.Time, cli.IDText(e.Decision), e.Kind, author(e.User), e.Reason)
 		}
-		if err := t.flush(); err != nil {
+		if err := t.Flush(); err != nil {
 			return err
 		}
 	}

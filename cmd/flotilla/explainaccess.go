@@ -10,12 +10,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/ops/userfile"
 )
 
-func newExplainAccessCommand(g *globals) *cobra.Command {
+func newExplainAccessCommand(g *cli.Globals) *cobra.Command {
 	var database int
 	command := &cobra.Command{
 		Use:   "access USER COMMAND...",
@@ -32,8 +33,8 @@ no such command, and otherwise 1.`,
 		Example: `  flotilla explain access app SET app:1 x
   flotilla explain access acme --database 3 FLUSHDB
   flotilla explain access backup flotilla backup`,
-		Annotations: map[string]string{takesDashes: "arguments of the command"},
-		Args:        checkArgs,
+		Annotations: map[string]string{cli.TakesDashes: "arguments of the command"},
+		Args:        cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			call, err := parseCall(database, args[1:])
 			if err != nil {
@@ -44,32 +45,32 @@ no such command, and otherwise 1.`,
 				return err
 			}
 			u, err := userList.find(args[0])
-			if err != nil && g.cluster.TLS.Given() && !userList.enforced {
+			if err != nil && g.Cluster.TLS.Given() && !userList.enforced {
 				return fmt.Errorf("%w. A certificate with this name may do everything until rights are enforced", err)
 			} else if err != nil {
 				return err
 			}
 			v := judgeCall(u, call, userList.enforced)
-			if g.output == "json" {
-				err = writeJSON(c.OutOrStdout(), v)
+			if g.Output == "json" {
+				err = cli.WriteJSON(c.OutOrStdout(), v)
 			} else {
 				err = printVerdict(c.OutOrStdout(), v)
 			}
 			if err == nil && !v.Allowed {
-				return errSilent
+				return cli.ErrSilent
 			}
 			return err
 		},
 	}
 	command.Flags().IntVar(&database, "database", 0, "the database `N` that the client has selected")
-	g.addOutputFlag(command)
+	g.AddOutputFlag(command)
 	return command
 }
 
 // parseCall looks up the command in args. A subcommand may be written as in rules, such as flotilla|backup.
 func parseCall(database int, args []string) (access.Call, error) {
 	if database < 0 || database >= client.Databases {
-		return access.Call{}, usagef("--database %d: want 0 to %d", database, client.Databases-1)
+		return access.Call{}, cli.Usagef("--database %d: want 0 to %d", database, client.Databases-1)
 	}
 	args = slices.Concat(strings.SplitN(args[0], "|", 2), args[1:])
 	call, err := access.ParseCall(database, report.ConvertAll(args, bytesOf))
@@ -77,9 +78,9 @@ func parseCall(database int, args []string) (access.Call, error) {
 	case err == nil:
 		return call, nil
 	case strings.EqualFold(args[0], "flotilla"):
-		return call, usagef("want flotilla status, flotilla change, flotilla backup or flotilla restore")
+		return call, cli.Usagef("want flotilla status, flotilla change, flotilla backup or flotilla restore")
 	}
-	return call, newUsageError(errors.New(report.Printable(err.Error())))
+	return call, cli.NewUsageError(errors.New(report.Printable(err.Error())))
 }
 
 // verdictJSON says whether a user may run a command.

@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/backupjob"
 	"github.com/flotilla-kv/flotilla/internal/ops/exporter"
 )
@@ -13,7 +14,7 @@ import (
 func newExportCommand() *cobra.Command {
 	var (
 		f     followFlags
-		redis redisFlags
+		redis cli.RedisFlags
 	)
 	command := &cobra.Command{
 		Use:   "export LOCATION URL",
@@ -32,10 +33,10 @@ its own keys and starts anew.
 
 Virtual etcds are left out, and the command names them.`,
 		Example: `  flotilla export /mnt/backups redis://10.0.0.9:6379`,
-		Args:    checkArgs,
+		Args:    cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			ctx := c.Context()
-			target, err := redis.server(args[1])
+			target, err := redis.Server(args[1])
 			if err != nil {
 				return err
 			}
@@ -62,6 +63,6 @@ Virtual etcds are left out, and the command names them.`,
 		},
 	}
 	f.addFlags(command)
-	redis.addFlags(command)
+	redis.AddFlags(command)
 	return command
 }

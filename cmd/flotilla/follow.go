@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backupjob"
 	"github.com/flotilla-kv/flotilla/internal/ops/standby"
@@ -28,8 +29,8 @@ func (f *followFlags) addFlags(c *cobra.Command) {
 
 // withFollower calls the function use with a standby.Follower that writes to the cluster in --server. It leaves the
 // follower's field Repository unset, which is the location to read from.
-func (f *followFlags) withFollower(c *cobra.Command, g *globals, use func(*standby.Follower) error) error {
-	nodes, err := g.cluster.ConnectNodes()
+func (f *followFlags) withFollower(c *cobra.Command, g *cli.Globals, use func(*standby.Follower) error) error {
+	nodes, err := g.Cluster.ConnectNodes()
 	if err != nil {
 		return err
 	}
@@ -39,7 +40,7 @@ func (f *followFlags) withFollower(c *cobra.Command, g *globals, use func(*stand
 		return err
 	}
 	defer remove()
-	return use(&standby.Follower{Standby: nodes, Certificate: g.cluster.Certificate(), Dir: dir, Logf: linePrinter(c.OutOrStdout()),
+	return use(&standby.Follower{Standby: nodes, Certificate: g.Cluster.Certificate(), Dir: dir, Logf: linePrinter(c.OutOrStdout()),
 		BeginStage: stagePrinter(c.ErrOrStderr())})
 }
 
@@ -69,7 +70,7 @@ func stagePrinter(out io.Writer) func(verb string) (backup.Progress, func()) {
 	}
 }
 
-func newFollowCommand(g *globals) *cobra.Command {
+func newFollowCommand(g *cli.Globals) *cobra.Command {
 	var f followFlags
 	command := &cobra.Command{
 		Use:   "follow LOCATION",
@@ -87,7 +88,7 @@ If it has been stopped, run it again, on any machine. It reads the archive anew,
 writes only what differs. To abandon a standby, run "flotilla backup abandon" with
 the name that "flotilla status" shows.`,
 		Example: `  flotilla follow "s3://backups/flotilla?region=eu-1" --server standby-1:7000`,
-		Args:    checkArgs,
+		Args:    cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			repo, err := f.location.open(c.Context(), args[0])
 			if err != nil {

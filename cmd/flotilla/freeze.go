@@ -5,10 +5,11 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 )
 
-func newFreezeCommand(g *globals) *cobra.Command {
+func newFreezeCommand(g *cli.Globals) *cobra.Command {
 	var (
 		undo     bool
 		location locationFlags
@@ -24,12 +25,12 @@ So "flotilla take-over" or "flotilla export" can finish without losing a write.
 --undo makes the cluster serve again. It refuses if a standby has taken over or an
 export has finished, because then both would take writes. To find that out, it asks
 the running archive, or reads the archive's location itself.`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			if undoFlags := givenFlags(c, "archive", "key-file", "accept-loss"); undoFlags != "" && !undo {
-				return usagef("without --undo, freeze does not take%s", undoFlags)
+			if undoFlags := cli.GivenFlags(c, "archive", "key-file", "accept-loss"); undoFlags != "" && !undo {
+				return cli.Usagef("without --undo, freeze does not take%s", undoFlags)
 			}
-			nodes, err := g.cluster.ConnectNodes()
+			nodes, err := g.Cluster.ConnectNodes()
 			if err != nil {
 				return err
 			}
@@ -44,7 +45,7 @@ the running archive, or reads the archive's location itself.`,
 			if o.Archive, err = location.locationOf(archive); err != nil {
 				return err
 			}
-			o.Warn = warnAndConfirm(c, "If a standby has taken over, both clusters will take writes.")
+			o.Warn = cli.WarnAndConfirm(c, "If a standby has taken over, both clusters will take writes.")
 			if err := standby.Thaw(c.Context(), nodes, o); err != nil {
 				return err
 			}
@@ -56,6 +57,6 @@ the running archive, or reads the archive's location itself.`,
 	command.Flags().StringVar(&archive, "archive", "", "with --undo, the `LOCATION` of the cluster's archive, if no archive process is running")
 	command.Flags().BoolVar(&o.AcceptLoss, "accept-loss", false, "with --undo, serve even if another cluster or a Redis may have replaced this one")
 	location.addFlags(command)
-	addYesFlag(command)
+	cli.AddYesFlag(command)
 	return command
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 )
 
 func TestAGuessedCommandLeadsToTheRightOne(t *testing.T) {
@@ -62,9 +64,9 @@ func TestAGuessedCommandLeadsToTheRightOne(t *testing.T) {
 
 func TestGuessesNameOnlyCommandsThatExist(t *testing.T) {
 	root := newRootCommand()
-	commands := slices.Collect(maps.Values(commandByWords))
+	commands := slices.Collect(maps.Values(cli.CommandByWords))
 	quoted := regexp.MustCompile(`"flotilla ([^"]*)"`)
-	for _, advice := range slices.AppendSeq(slices.Collect(maps.Values(adviceByWords)), maps.Values(adviceOnArguments)) {
+	for _, advice := range slices.AppendSeq(slices.Collect(maps.Values(cli.AdviceByWords)), maps.Values(cli.AdviceOnArguments)) {
 		for _, match := range quoted.FindAllStringSubmatch(advice, -1) {
 			commands = append(commands, match[1])
 		}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/concern"
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/internal/ops/console"
@@ -193,7 +194,7 @@ func TestStatusShowsTheStore(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Bootstrap(1, smallShape)
 		c.mustRun("put key value", "get key")
-		var shown statusJSON
+		var shown cli.StatusJSON
 		c.noError(json.Unmarshal([]byte(c.expect("status -o json", exitOK, "compaction_debt_bytes")), &shown))
 		if store := shown.Nodes[0].Store; store.KeyCacheHits+store.KeyCacheMisses == 0 {
 			t.Errorf("got %+v, want some lookups in the cache", store)

@@ -10,12 +10,13 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-func newMovePauseCommand(g *globals) *cobra.Command {
+func newMovePauseCommand(g *cli.Globals) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "pause",
 		Short: "Pause all copies of shards and replicas, except repairs",
@@ -33,7 +34,7 @@ if clients have written too much to its group, or if one of its two nodes has
 restarted.`,
 		Example: `  flotilla move pause --for 2h
   flotilla move resume`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}
 	length := command.Flags().Duration("for", 0, "resume after this time, such as 2h (default: only with flotilla move resume)")
 	command.RunE = func(c *cobra.Command, _ []string) error {
@@ -41,17 +42,17 @@ restarted.`,
 			return err
 		}
 		request := &flotillav1.PauseMovesRequest{ForMs: length.Milliseconds()}
-		response, err := admin.CallHolds(c.Context(), &g.cluster, flotillav1.HoldsClient.PauseMoves, request)
+		response, err := admin.CallHolds(c.Context(), &g.Cluster, flotillav1.HoldsClient.PauseMoves, request)
 		if err != nil {
 			return err
 		}
 		return pauseGoal().pursue(c, g, response)
 	}
-	return asOrder(g, command, "nothing but repairs is copied")
+	return cli.AsOrder(g, command, "nothing but repairs is copied")
 }
 
-func newMoveResumeCommand(g *globals) *cobra.Command {
-	return asOrder(g, &cobra.Command{
+func newMoveResumeCommand(g *cli.Globals) *cobra.Command {
+	return cli.AsOrder(g, &cobra.Command{
 		Use:   "resume",
 		Short: "End a pause of copies, and all cancellations",
 		Long: `End the pause of "flotilla move pause". Held copies continue where they stopped.
@@ -59,18 +60,18 @@ func newMoveResumeCommand(g *globals) *cobra.Command {
 The command also ends the time for which "flotilla move cancel" keeps work
 cancelled. The planner then balances and drains again. Cancelled orders do not
 come back.`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			_, err := admin.CallHolds(c.Context(), &g.cluster, flotillav1.HoldsClient.ResumeMoves, new(flotillav1.ResumeMovesRequest))
+			_, err := admin.CallHolds(c.Context(), &g.Cluster, flotillav1.HoldsClient.ResumeMoves, new(flotillav1.ResumeMovesRequest))
 			if err == nil {
 				fmt.Fprintln(c.OutOrStdout(), "copies may run: nothing is paused or kept cancelled")
 			}
 			return err
 		},
-	}, alwaysWaits)
+	}, cli.AlwaysWaits)
 }
 
-func newMoveCancelCommand(g *globals) *cobra.Command {
+func newMoveCancelCommand(g *cli.Globals) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "cancel [ID]",
 		Short: "Cancel a move, or all copies except repairs",
@@ -86,46 +87,46 @@ balances nothing and does not continue the present drains. Orders that you give
 meanwhile run. "flotilla move resume" ends that time sooner.`,
 		Example: `  flotilla move cancel 12
   flotilla move cancel --all --for 8h`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}
 	all := command.Flags().Bool("all", false, "cancel all copies except repairs")
 	length := command.Flags().Duration("for", 0, "with --all, keep the copies cancelled for this time (default 1h)")
 	command.RunE = func(c *cobra.Command, args []string) error {
 		switch {
 		case *all && len(args) > 0:
-			return usagef("want an ID or --all, not both")
+			return cli.Usagef("want an ID or --all, not both")
 		case *all:
 			return cancelAllMoves(c, g, *length)
 		case len(args) == 0:
-			return usagef("missing ID; usage: %s ID, or %[1]s --all", c.CommandPath())
+			return cli.Usagef("missing ID; usage: %s ID, or %[1]s --all", c.CommandPath())
 		case c.Flags().Changed("for"):
-			return usagef("--for needs --all")
+			return cli.Usagef("--for needs --all")
 		}
 		return cancelMove(c, g, args[0])
 	}
-	return asOrder(g, command, "the cancelled copies have ended")
+	return cli.AsOrder(g, command, "the cancelled copies have ended")
 }
 
-func cancelMove(c *cobra.Command, g *globals, arg string) error {
-	id, err := parseNumber("ID", arg)
+func cancelMove(c *cobra.Command, g *cli.Globals, arg string) error {
+	id, err := cli.ParseNumber("ID", arg)
 	if err != nil {
 		return err
 	}
-	_, err = admin.Call(c.Context(), &g.cluster, flotillav1.ClusterClient.CancelMove, &flotillav1.CancelMoveRequest{MoveId: id})
+	_, err = admin.Call(c.Context(), &g.Cluster, flotillav1.ClusterClient.CancelMove, &flotillav1.CancelMoveRequest{MoveId: id})
 	if err != nil {
 		return err
 	}
-	g.order.Move = id
+	g.Order.Move = id
 	fmt.Fprintf(c.OutOrStdout(), "move %d is cancelled\n", id)
 	return nil
 }
 
-func cancelAllMoves(c *cobra.Command, g *globals, length time.Duration) error {
+func cancelAllMoves(c *cobra.Command, g *cli.Globals, length time.Duration) error {
 	if err := checkHoldLength(c, length); err != nil {
 		return err
 	}
 	request := &flotillav1.CancelAllMovesRequest{ForMs: length.Milliseconds()}
-	response, err := admin.CallHolds(c.Context(), &g.cluster, flotillav1.HoldsClient.CancelAllMoves, request)
+	response, err := admin.CallHolds(c.Context(), &g.Cluster, flotillav1.HoldsClient.CancelAllMoves, request)
 	if err != nil {
 		return err
 	}
@@ -135,7 +136,7 @@ func cancelAllMoves(c *cobra.Command, g *globals, length time.Duration) error {
 // checkHoldLength refuses a value of --for that the cluster would take for the default.
 func checkHoldLength(c *cobra.Command, length time.Duration) error {
 	if c.Flags().Changed("for") && length < time.Second {
-		return usagef("--for %v: want at least 1s", length)
+		return cli.Usagef("--for %v: want at least 1s", length)
 	}
 	return nil
 }
@@ -166,15 +167,15 @@ func cancellationGoal() holdGoal {
 const holdOutageMax = time.Minute
 
 // pursue prints the response to the order, and makes --wait wait for the goal.
-func (h holdGoal) pursue(c *cobra.Command, g *globals, response *flotillav1.HoldsResponse) error {
+func (h holdGoal) pursue(c *cobra.Command, g *cli.Globals, response *flotillav1.HoldsResponse) error {
 	hold := h.inForce(response.Holds, time.Now())
 	if hold == nil {
 		return h.undone()
 	}
 	fmt.Fprintln(c.OutOrStdout(), hold.Text)
-	g.order.Until = hold.Until
-	g.order.await = func(ctx context.Context, stderr io.Writer) error {
-		return h.await(ctx, &g.cluster, newWaitView(stderr))
+	g.Order.Until = hold.Until
+	g.Order.Await = func(ctx context.Context, stderr io.Writer) error {
+		return h.await(ctx, &g.Cluster, cli.NewWaitView(stderr))
 	}
 	return nil
 }
@@ -184,8 +185,8 @@ func (h holdGoal) undone() error {
 }
 
 // await polls the cluster until all copies have obeyed the order.
-func (h holdGoal) await(ctx context.Context, cluster *admin.Client, view *waitView) error {
-	defer view.clear()
+func (h holdGoal) await(ctx context.Context, cluster *admin.Client, view *cli.WaitView) error {
+	defer view.Clear()
 	left := []string{"the cluster has not responded"}
 	respondedAt, changedAt := time.Now(), time.Now()
 	for {
@@ -197,14 +198,14 @@ func (h holdGoal) await(ctx context.Context, cluster *admin.Client, view *waitVi
 		case h.inForce(response.Holds, time.Now()) == nil:
 			return h.undone()
 		case len(h.left(response)) == 0:
-			view.printLine(h.reached)
+			view.PrintLine(h.reached)
 			return nil
 		default:
 			respondedAt = time.Now()
 			if !slices.Equal(left, h.left(response)) {
 				left, changedAt = h.left(response), respondedAt
 			}
-			view.draw(left[:min(len(left), statusMovesMax)]...)
+			view.Draw(left[:min(len(left), statusMovesMax)]...)
 		}
 		isOutOfPatience := h.patience > 0 && time.Since(changedAt) >= h.patience
 		if isOutOfPatience || tick.Sleep(ctx, pollInterval) != nil {

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/cost"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -20,14 +21,14 @@ import (
 )
 
 // addHotFlag adds --hot to flotilla shard list.
-func addHotFlag(g *globals, list *cobra.Command) {
+func addHotFlag(g *cli.Globals, list *cobra.Command) {
 	hot := list.Flags().Bool("hot", false, "list only shards with recent requests, the costliest first, with their load, CPU time and hottest keys")
 	listAll := list.RunE
 	list.RunE = func(c *cobra.Command, args []string) error {
 		if !*hot {
 			return listAll(c, args)
 		}
-		s, err := g.cluster.StatusWith(c.Context(), &flotillav1.GetStatusRequest{Loads: true})
+		s, err := g.Cluster.StatusWith(c.Context(), &flotillav1.GetStatusRequest{Loads: true})
 		if err != nil {
 			return err
 		}
@@ -35,8 +36,8 @@ func addHotFlag(g *globals, list *cobra.Command) {
 			fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: the list may lack the shards of groups %s, which have no leader\n", idsText(groups))
 		}
 		shards := shardsByLoad(s.Loads)
-		if g.output == "json" {
-			return writeJSON(c.OutOrStdout(), shards)
+		if g.Output == "json" {
+			return cli.WriteJSON(c.OutOrStdout(), shards)
 		}
 		return printHot(c.OutOrStdout(), shards)
 	}
@@ -117,7 +118,7 @@ func toHotKeyJSON(k *flotillav1.HotKey) hotKeyJSON {
 }
 
 func printHot(out io.Writer, shards []hotShardJSON) error {
-	t := newTable(out, "shard", "group", "reads/s", "writes/s", "bytes/s", "load", "of group", "cpu", "hottest keys")
+	t := cli.NewTable(out, "shard", "group", "reads/s", "writes/s", "bytes/s", "load", "of group", "cpu", "hottest keys")
 	for _, s := range shards {
 		var keys []string
 		for _, k := range s.HotKeys {
@@ -130,8 +131,8 @@ func printHot(out io.Writer, shards []hotShardJSON) error {
 			}
 			keys = append(keys, fmt.Sprintf("%s %.0f%%", name, 100*k.Share))
 		}
-		t.row(s.Shard, s.Group, s.ReadsPerS, s.WritesPerS, s.BytesPerS, s.Load, fmt.Sprintf("%.0f%%", 100*s.Share), costCell(s.CostUsPerS),
+		t.Row(s.Shard, s.Group, s.ReadsPerS, s.WritesPerS, s.BytesPerS, s.Load, fmt.Sprintf("%.0f%%", 100*s.Share), costCell(s.CostUsPerS),
 			cmp.Or(strings.Join(keys, " "), "-"))
 	}
-	return t.flush()
+	return t.Flush()
 }

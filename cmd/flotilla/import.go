@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/importer"
@@ -23,12 +24,12 @@ import (
 
 // importFlags holds the flags of flotilla import.
 type importFlags struct {
-	redis  redisFlags
+	redis  cli.RedisFlags
 	temp   string
 	dryRun bool
 }
 
-func newImportCommand(g *globals) *cobra.Command {
+func newImportCommand(g *cli.Globals) *cobra.Command {
 	var f importFlags
 	command := &cobra.Command{
 		Use:   "import SOURCE...",
@@ -56,18 +57,18 @@ still has to make a copy of its data for that.`,
   flotilla import shard-1.rdb.gz shard-2.rdb.gz shard-3.rdb.gz
   flotilla import /var/lib/redis/appendonlydir
   redis-cli --rdb - | flotilla import -`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			switch {
 			case !slices.ContainsFunc(args, remote.IsURL):
 				return f.importFiles(c, g, args)
 			case len(args) > 1:
-				return usagef("a server must be the only SOURCE: for a Redis Cluster, give one of its nodes")
+				return cli.Usagef("a server must be the only SOURCE: for a Redis Cluster, give one of its nodes")
 			}
 			return f.importServer(c, g, args[0])
 		},
 	}
-	f.redis.addFlags(command)
+	f.redis.AddFlags(command)
 	command.Flags().StringVar(&f.temp, "temp", "",
 		"`DIR` for temporary files, about as large as an RDB file of the source (default: the system's)")
 	command.Flags().BoolVar(&f.dryRun, "dry-run", false, "change nothing, and name all that would stop the import")
@@ -77,8 +78,8 @@ still has to make a copy of its data for that.`,
 	return command
 }
 
-func (f *importFlags) importServer(c *cobra.Command, g *globals, url string) error {
-	source, err := f.redis.server(url)
+func (f *importFlags) importServer(c *cobra.Command, g *cli.Globals, url string) error {
+	source, err := f.redis.Server(url)
 	if err != nil {
 		return err
 	}
@@ -91,16 +92,16 @@ func (f *importFlags) importServer(c *cobra.Command, g *globals, url string) err
 	})
 }
 
-func (f *importFlags) importFiles(c *cobra.Command, g *globals, paths []string) error {
-	if redisArgs := f.redis.givenFlags(c); redisArgs != "" {
-		return usagef("%q is taken for a file, which needs no%s: a server begins with redis://", paths[0], redisArgs)
+func (f *importFlags) importFiles(c *cobra.Command, g *cli.Globals, paths []string) error {
+	if redisArgs := f.redis.GivenFlags(c); redisArgs != "" {
+		return cli.Usagef("%q is taken for a file, which needs no%s: a server begins with redis://", paths[0], redisArgs)
 	}
 	if isBareAddress(paths[0]) {
-		return usagef("there is no file %s: for a server, write redis://%[1]s", paths[0])
+		return cli.Usagef("there is no file %s: for a server, write redis://%[1]s", paths[0])
 	}
 	files := importer.Files{Paths: paths, Stdin: c.InOrStdin()}
-	if slices.Contains(paths, importer.StdinPath) && isTerminal(files.Stdin) {
-		return usagef("the standard input is a terminal: pipe a file into the command, or name one")
+	if slices.Contains(paths, importer.StdinPath) && cli.IsTerminal(files.Stdin) {
+		return cli.Usagef("the standard input is a terminal: pipe a file into the command, or name one")
 	}
 	return runImport(c, g, f.temp, func(im *importer.Import) (string, error) {
 		if f.dryRun {
@@ -164,18 +165,18 @@ func listProblems(out io.Writer, err error) error {
 
 // runImport connects to the cluster, calls the function perform, and shows the import's progress. If perform succeeds,
 // runImport prints the summary that it returns.
-func runImport(c *cobra.Command, g *globals, temp string, perform func(*importer.Import) (string, error)) error {
-	nodes, err := g.cluster.ConnectNodes()
+func runImport(c *cobra.Command, g *cli.Globals, temp string, perform func(*importer.Import) (string, error)) error {
+	nodes, err := g.Cluster.ConnectNodes()
 	if err != nil {
 		return err
 	}
 	defer nodes.Close()
-	kv, err := g.cluster.NewKV(client.Options{Rand: backup.ImportRand(importer.Name)})
+	kv, err := g.Cluster.NewKV(client.Options{Rand: backup.ImportRand(importer.Name)})
 	if err != nil {
 		return err
 	}
 	defer kv.Close()
-	view := &importView{out: c.OutOrStdout(), progress: c.ErrOrStderr(), bar: newBar(c.ErrOrStderr())}
+	view := &importView{out: c.OutOrStdout(), progress: c.ErrOrStderr(), bar: cli.NewBar(c.ErrOrStderr())}
 	options := importer.Options{Nodes: nodes, Client: kv, TempDir: temp, Log: view.printLine}
 	// A flag that the command lacks counts as not set.
 	options.AcceptLoss, _ = c.Flags().GetBool("accept-loss")
@@ -187,7 +188,7 @@ func runImport(c *cobra.Command, g *globals, temp string, perform func(*importer
 	summary, err := perform(im)
 	stop()
 	display.Wait()
-	view.bar.clear()
+	view.bar.Clear()
 	if err == nil {
 		view.printLine(summary)
 	}
@@ -201,7 +202,7 @@ type importView struct {
 
 	// mu guards the writers and the bar.
 	mu  sync.Mutex
-	bar *bar
+	bar *cli.Bar
 
 	stage   importer.Stage
 	samples rateWindow
@@ -210,7 +211,7 @@ type importView struct {
 func (v *importView) printLine(text string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.bar.clear()
+	v.bar.Clear()
 	fmt.Fprintln(v.out, text)
 }
 
@@ -221,10 +222,10 @@ func (v *importView) run(ctx context.Context, im *importer.Import) {
 		v.mu.Lock()
 		switch {
 		case text == "":
-		case v.bar.out != nil && s.Stage == importer.Following:
-			v.bar.show([]string{text})
-		case v.bar.out != nil:
-			v.bar.show([]string{barText(s.Done, s.Total) + " " + text})
+		case v.bar.Out != nil && s.Stage == importer.Following:
+			v.bar.Show([]string{text})
+		case v.bar.Out != nil:
+			v.bar.Show([]string{cli.BarText(s.Done, s.Total) + " " + text})
 		case now.Sub(loggedAt) >= stageLogEvery:
 			fmt.Fprintln(v.progress, text)
 			loggedAt = now

@@ -3,12 +3,13 @@ package main
 import (
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/importer"
 )
 
-func newImportFinishCommand(g *globals) *cobra.Command {
+func newImportFinishCommand(g *cli.Globals) *cobra.Command {
 	var (
-		redis         redisFlags
+		redis         cli.RedisFlags
 		sourceStopped bool
 		rewriteConfig bool
 	)
@@ -25,12 +26,12 @@ programs at the cluster. If the command fails early, the source takes writes aga
 It refuses if the cluster may lack writes: if the source has evicted keys
 unexpectedly, or if a server of the source has writes that were not imported, as
 after a failover. That also holds with --source-stopped.`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			if sourceStopped && rewriteConfig {
-				return usagef("--rewrite-config cannot be used with --source-stopped, which changes nothing at the source")
+				return cli.Usagef("--rewrite-config cannot be used with --source-stopped, which changes nothing at the source")
 			}
-			source, err := redis.server(args[0])
+			source, err := redis.Server(args[0])
 			if err != nil {
 				return err
 			}
@@ -40,7 +41,7 @@ after a failover. That also holds with --source-stopped.`,
 			})
 		},
 	}
-	redis.addFlags(command)
+	redis.AddFlags(command)
 	command.Flags().BoolVar(&sourceStopped, "source-stopped", false,
 		"change nothing at the source, because nothing writes to it any more, or it is down")
 	command.Flags().Bool("accept-loss", false, "open the cluster even if it may lack writes of the source")

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/pflag"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/clustername"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
@@ -23,7 +24,7 @@ const membersMax = 9
 const fullGroupsWarning = "a group with 9 replicas cannot replace one, so the cluster cannot drain a node or " +
 	"rebuild a lost one; to allow that, run: flotilla settings set replicas 7"
 
-func newInitCommand(g *globals) *cobra.Command {
+func newInitCommand(g *cli.Globals) *cobra.Command {
 	request := new(flotillav1.InitRequest)
 	var replaceAfter, timeout time.Duration
 	var wait bool
@@ -49,14 +50,14 @@ It fails if that cluster has another name than --cluster-name.`,
 		Example: `  flotilla init --server 10.0.0.1:7000
   flotilla init --wait --server 10.0.0.1:7000,10.0.0.2:7000,10.0.0.3:7000
   flotilla init --server 10.0.0.1:7000 --shards 16384 --replicas 5`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if err := checkInit(request); err != nil {
-				return newUsageError(err)
+				return cli.NewUsageError(err)
 			}
 			sharding, err := parseSharding(hashName, int(request.Shards))
 			if err != nil {
-				return newUsageError(err)
+				return cli.NewUsageError(err)
 			}
 			if sharding.Hash == shardmap.Slots {
 				request.Shards, request.SlotShards = 0, request.Shards
@@ -65,11 +66,11 @@ It fails if that cluster has another name than --cluster-name.`,
 				return err
 			}
 			if replaceAfter < time.Second {
-				return usagef("--replace-after %v: want at least 1s", replaceAfter)
+				return cli.Usagef("--replace-after %v: want at least 1s", replaceAfter)
 			}
 			lacksWait := timeout > 0 && !wait
 			if timeout < 0 || lacksWait {
-				return usagef("--timeout %v: want 0 or more, and --wait with it", timeout)
+				return cli.Usagef("--timeout %v: want 0 or more, and --wait with it", timeout)
 			}
 			if request.Replicas == membersMax {
 				fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: %s\n", fullGroupsWarning)
@@ -83,7 +84,7 @@ It fails if that cluster has another name than --cluster-name.`,
 					ctx, cancel = context.WithTimeout(ctx, timeout)
 					defer cancel()
 				}
-				cluster, err := g.cluster.InitAndWait(ctx, request, c.ErrOrStderr())
+				cluster, err := g.Cluster.InitAndWait(ctx, request, c.ErrOrStderr())
 				if err != nil {
 					return err
 				}
@@ -94,7 +95,7 @@ It fails if that cluster has another name than --cluster-name.`,
 			// The server first searches for other nodes, which takes seconds if some are down. Another server would
 			// refuse the request during that time. So the first one in --server gets the whole timeout, which is
 			// usually divided among them.
-			response, err := admin.CallService(c.Context(), &g.cluster, admin.CallTimeout, flotillav1.NewClusterClient, func(ctx context.Context, cluster flotillav1.ClusterClient) (*flotillav1.InitResponse, error) {
+			response, err := admin.CallService(c.Context(), &g.Cluster, admin.CallTimeout, flotillav1.NewClusterClient, func(ctx context.Context, cluster flotillav1.ClusterClient) (*flotillav1.InitResponse, error) {
 				return admin.Init(ctx, cluster, request)
 			})
 			if err != nil {
@@ -121,12 +122,12 @@ It fails if that cluster has another name than --cluster-name.`,
 
 // warnOfExistingCluster warns of flags that had no effect, because the cluster existed already. It ignores a failed
 // status request, because init has succeeded.
-func warnOfExistingCluster(ctx context.Context, c *cobra.Command, g *globals, wanted shardmap.Sharding, wantedName string) {
+func warnOfExistingCluster(ctx context.Context, c *cobra.Command, g *cli.Globals, wanted shardmap.Sharding, wantedName string) {
 	hasShards, hasHash := c.Flags().Changed("shards"), c.Flags().Changed("hash")
 	if !hasShards && !hasHash && wantedName == "" {
 		return
 	}
-	s, err := g.cluster.Status(ctx, false /* shards */)
+	s, err := g.Cluster.Status(ctx, false /* shards */)
 	if err != nil {
 		return
 	}
@@ -157,7 +158,7 @@ func addClusterNameFlag(flags *pflag.FlagSet, name *string, usage string) {
 // checkClusterName checks the value of --cluster-name.
 func checkClusterName(name string) error {
 	if err := clustername.Check(name); err != nil {
-		return usagef("--cluster-name (env %s): %w", clustername.Env, err)
+		return cli.Usagef("--cluster-name (env %s): %w", clustername.Env, err)
 	}
 	return nil
 }

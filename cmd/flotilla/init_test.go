@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
@@ -128,7 +129,7 @@ func TestInitChecksTheClusterName(t *testing.T) {
 
 func TestTheClusterNameComesFromTheEnvironment(t *testing.T) {
 	t.Setenv("FLOTILLA_CLUSTER_NAME", "team/flotilla\r\n")
-	for _, command := range []*cobra.Command{newInitCommand(new(globals)), newStartCommand(new(globals))} {
+	for _, command := range []*cobra.Command{newInitCommand(new(cli.Globals)), newStartCommand(new(cli.Globals))} {
 		if got := command.Flags().Lookup("cluster-name").Value.String(); got != "team/flotilla" {
 			t.Errorf("%s has the cluster name %q, want that of the environment", command.Name(), got)
 		}

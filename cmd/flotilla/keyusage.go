@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/tally"
@@ -18,10 +19,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/usage"
 )
 
-func newUsageCommand(g *globals) *cobra.Command {
+func newUsageCommand(g *cli.Globals) *cobra.Command {
 	var database, limit int
 	var prefix string
-	var keys keySyntax
+	var keys cli.KeySyntax
 	command := &cobra.Command{
 		Use:   "usage",
 		Short: "Show which databases, prefixes and keys take the space",
@@ -38,28 +39,28 @@ margins. Use --prefix or --database to spend the sample on fewer keys.
 If groups do not answer, the figures lack their shards, and a warning says so.`,
 		Example: `  flotilla usage
   flotilla usage --database 3 --prefix user:`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			switch err := keys.decodeAll(&prefix); {
+			switch err := keys.DecodeAll(&prefix); {
 			case err != nil:
 				return err
 			case database < 0 || database >= keyname.DatabaseCount:
-				return usagef("--database %d: want 0 to %d", database, keyname.DatabaseCount-1)
+				return cli.Usagef("--database %d: want 0 to %d", database, keyname.DatabaseCount-1)
 			case limit < 1 || limit > tally.LimitMax:
-				return usagef("--limit %d: want 1 to %d", limit, tally.LimitMax)
+				return cli.Usagef("--limit %d: want 1 to %d", limit, tally.LimitMax)
 			case len(prefix) > tally.NameBytesMax:
-				return usagef("--prefix has %d bytes: want at most %d", len(prefix), tally.NameBytesMax)
+				return cli.Usagef("--prefix has %d bytes: want at most %d", len(prefix), tally.NameBytesMax)
 			}
 			q := &flotillav1.GetUsageRequest{Prefix: []byte(prefix), Limit: uint32(limit)}
 			if c.Flags().Changed("database") {
 				q.Database = new(uint32(database))
 			}
-			r, err := getUsage(c.Context(), &g.cluster, q)
+			r, err := getUsage(c.Context(), &g.Cluster, q)
 			if err != nil {
 				return err
 			}
-			if g.output == "json" {
-				err = writeJSON(c.OutOrStdout(), r)
+			if g.Output == "json" {
+				err = cli.WriteJSON(c.OutOrStdout(), r)
 			} else {
 				err = printUsage(c.OutOrStdout(), r)
 			}
@@ -75,8 +76,8 @@ If groups do not answer, the figures lack their shards, and a warning says so.`,
 	command.Flags().IntVar(&database, "database", 0, "count only the keys of the database `N` of Redis clients (default all)")
 	command.Flags().StringVar(&prefix, "prefix", "", "count only the keys that begin with `PREFIX`")
 	command.Flags().IntVar(&limit, "limit", tally.LimitDefault, "list at most `N` prefixes, keys and virtual etcds, up to "+fmt.Sprint(tally.LimitMax))
-	keys.add(command.Flags())
-	g.addOutputFlag(command)
+	keys.Add(command.Flags())
+	g.AddOutputFlag(command)
 	return command
 }
 
@@ -124,7 +125,7 @@ func printUsage(out io.Writer, r usage.Report) error {
 		prefixes = append(prefixes, append([]any{strings.Repeat("  ", int(p.Depth)) + usage.ShownName(p.Prefix), p.Database}, figures(p.Figures)...))
 	}
 	for _, k := range r.Largest {
-		largest = append(largest, []any{usage.ShownName(k.Key), k.Database, k.Type, idText(k.Elements), bytesize.Text(k.Bytes), share(k.Bytes), k.Shard})
+		largest = append(largest, []any{usage.ShownName(k.Key), k.Database, k.Type, cli.IDText(k.Elements), bytesize.Text(k.Bytes), share(k.Bytes), k.Shard})
 	}
 	keyColumn := "largest keys"
 	if !r.Exact {
@@ -162,9 +163,9 @@ func printUsageTable(out io.Writer, columns []string, rows [][]any) error {
 		return nil
 	}
 	fmt.Fprintln(out)
-	t := newTable(out, columns...)
+	t := cli.NewTable(out, columns...)
 	for _, row := range rows {
-		t.row(row...)
+		t.Row(row...)
 	}
-	return t.flush()
+	return t.Flush()
 }

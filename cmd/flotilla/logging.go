@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/pflag"
 	"google.golang.org/grpc/grpclog"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/logqueue"
 )
 
@@ -27,7 +28,7 @@ func (l *logFlags) add(flags *pflag.FlagSet, level string) {
 func (l *logFlags) logger(w io.Writer) (*slog.Logger, error) {
 	var level slog.Level
 	if err := level.UnmarshalText([]byte(l.level)); err != nil {
-		return nil, usagef("--log-level %q: want debug, info, warn or error", l.level)
+		return nil, cli.Usagef("--log-level %q: want debug, info, warn or error", l.level)
 	}
 	options := &slog.HandlerOptions{Level: level, ReplaceAttr: plainErrors}
 	handler := func(w io.Writer) slog.Handler { return slog.NewTextHandler(w, options) }
@@ -36,7 +37,7 @@ func (l *logFlags) logger(w io.Writer) (*slog.Logger, error) {
 	case "json":
 		handler = func(w io.Writer) slog.Handler { return slog.NewJSONHandler(w, options) }
 	default:
-		return nil, usagef("--log-format %q: want text or json", l.format)
+		return nil, cli.Usagef("--log-format %q: want text or json", l.format)
 	}
 	return logqueue.NewLogger(w, handler), nil
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
@@ -14,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-func newMaintainCommand(g *globals) *cobra.Command {
+func newMaintainCommand(g *cli.Globals) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "maintain NODE",
 		Short: "Let a node be down for a while without moving its data",
@@ -32,19 +33,19 @@ replicas are rebuilt on other nodes at once. "flotilla status --check" fails
 while the node is down.`,
 		Example: `  flotilla node maintain n3 --for 2h --wait && systemctl stop flotilla
   flotilla node maintain n3 --end`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}
 	length := command.Flags().Duration("for", 0, "end the maintenance after this time, from 1s to 168h")
 	end := command.Flags().Bool("end", false, "end the maintenance now")
 	dryRun := dryRunFlag(command)
 	command.RunE = func(c *cobra.Command, args []string) error {
 		if c.Flags().Changed("for") == *end {
-			return usagef("want either --for with a time such as 2h, or --end")
+			return cli.Usagef("want either --for with a time such as 2h, or --end")
 		}
 		if !*end && (*length < limits.MaintenanceMin || *length > limits.MaintenanceMax) {
-			return usagef("--for %v: want %v to %.0fh", *length, limits.MaintenanceMin, limits.MaintenanceMax.Hours())
+			return cli.Usagef("--for %v: want %v to %.0fh", *length, limits.MaintenanceMin, limits.MaintenanceMax.Hours())
 		}
-		m, err := g.cluster.Map(c.Context())
+		m, err := g.Cluster.Map(c.Context())
 		if err != nil {
 			return err
 		}
@@ -55,12 +56,12 @@ while the node is down.`,
 		if err != nil {
 			return err
 		}
-		g.order.Nodes = []uint64{node.Id}
+		g.Order.Nodes = []uint64{node.Id}
 		order := &flotillav1.MaintainNode{Node: node.Id, ForMs: length.Milliseconds(), End: *end}
 		r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_MaintainNode{MaintainNode: order}, DryRun: *dryRun}
 		var before *flotillav1.NodeStatus
 		if !*dryRun {
-			s, err := g.cluster.Status(c.Context(), false /* shards */)
+			s, err := g.Cluster.Status(c.Context(), false /* shards */)
 			if err != nil {
 				fmt.Fprintln(c.ErrOrStderr(), "flotilla: cannot tell whether the node was in maintenance:", admin.OneLine(err))
 			}
@@ -76,12 +77,12 @@ while the node is down.`,
 		}
 		return beginMaintenance(c, g, r, node, before)
 	}
-	return asOrder(g, command, "the node leads no group, and can stop")
+	return cli.AsOrder(g, command, "the node leads no group, and can stop")
 }
 
-func beginMaintenance(c *cobra.Command, g *globals, r *flotillav1.ChangeClusterRequest, node *flotillav1.Node, before *flotillav1.NodeStatus) error {
+func beginMaintenance(c *cobra.Command, g *cli.Globals, r *flotillav1.ChangeClusterRequest, node *flotillav1.Node, before *flotillav1.NodeStatus) error {
 	id, length := node.Id, time.Duration(r.GetMaintainNode().GetForMs())*time.Millisecond
-	g.pursue(goal.ReadyToStop(id))
+	g.Pursue(goal.ReadyToStop(id))
 	err := changeCluster(c, g, r, func(*flotillav1.ChangeClusterResponse) string {
 		text := fmt.Sprintf("node %d (%s) is in maintenance for %v", id, report.Printable(node.Name), length)
 		if end := report.MaintenanceEnd(before); end != "" {
@@ -93,15 +94,15 @@ func beginMaintenance(c *cobra.Command, g *globals, r *flotillav1.ChangeClusterR
 		return err
 	}
 	// The status comes after the order, so that it includes every maintenance that was accepted earlier.
-	s, err := getSteadyStatus(c.Context(), g, nil)
+	s, err := cli.GetSteadyStatus(c.Context(), g, nil)
 	if err != nil {
 		// The order has taken effect, so the command must not fail.
 		fmt.Fprintln(c.ErrOrStderr(), "flotilla: cannot tell what one more failure would stop:", admin.OneLine(err))
 		return nil
 	}
-	g.order.Until = report.MaintenanceEnd(findNodeStatus(s, id))
-	if g.order.Until != "" && !r.DryRun {
-		fmt.Fprintln(c.OutOrStdout(), "the maintenance ends at", g.order.Until)
+	g.Order.Until = report.MaintenanceEnd(findNodeStatus(s, id))
+	if g.Order.Until != "" && !r.DryRun {
+		fmt.Fprintln(c.OutOrStdout(), "the maintenance ends at", g.Order.Until)
 	}
 	fmt.Fprintln(c.OutOrStdout(), report.Printable(report.NextFailureText(s, id)))
 	return nil

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/orders"
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
@@ -165,8 +166,8 @@ func TestMaintenanceDoesNotBeginIfItsWaitMustFail(t *testing.T) {
 		c.mustRun("node maintain n3 --for 1h")
 		ctx, cancel := context.WithTimeout(t.Context(), 2*goal.Patience)
 		defer cancel()
-		g := &globals{cluster: admin.Client{Server: c.GRPC(0), Dial: c.dial, TLS: tlsfiles.Paths(secured.files[0])}}
-		err := awaitGoal(ctx, g, goal.ReadyToStop(c.ID(2)), io.Discard)
+		g := &cli.Globals{Cluster: admin.Client{Server: c.GRPC(0), Dial: c.dial, TLS: tlsfiles.Paths(secured.files[0])}}
+		err := cli.AwaitGoal(ctx, g, goal.ReadyToStop(c.ID(2)), io.Discard)
 		if err == nil || !strings.Contains(err.Error(), "cannot be reached now") {
 			t.Errorf("the wait has ended with %v, want that it gives up", err)
 		}

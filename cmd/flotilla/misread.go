@@ -2,22 +2,17 @@ package main
 
 import (
 	"fmt"
-	"io"
 	"log/slog"
 	"os"
-	"regexp"
 	"runtime"
-	"slices"
 	"strconv"
 	"strings"
 
-	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
-	"github.com/flotilla-kv/flotilla/internal/base/clientzone"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // Some values are accepted, although they hardly mean what their author has intended. Refusing them would stop nodes
@@ -57,8 +52,8 @@ func serverWarnings(flags *pflag.FlagSet, machineCores int) (warnings []string) 
 	if limit, err := strconv.ParseUint(os.Getenv("GOMEMLIMIT"), 10, 64); err == nil && limit < admit.BytesMin/4 {
 		warn("GOMEMLIMIT=%d has no unit and means bytes, so the node collects garbage all the time: write a size such as 2GiB, or remove it", limit)
 	}
-	if text := os.Getenv(usageStatusEnv); text != "" && usageStatus() == 0 {
-		warn("%s=%q is ignored: want a number from 3 to 255", usageStatusEnv, text)
+	if text := os.Getenv(cli.UsageStatusEnv); text != "" && cli.UsageStatus() == 0 {
+		warn("%s=%q is ignored: want a number from 3 to 255", cli.UsageStatusEnv, text)
 	}
 	return warnings
 }
@@ -93,45 +88,4 @@ func doubtOfCores(text string, machineCores int) string {
 		return fmt.Sprintf("is more than the %d cores of this machine, and limits nothing: for thousandths of a core, append m", machineCores)
 	}
 	return ""
-}
-
-// warnOfSizes prints a warning for each of the named flags whose size probably lacks its unit.
-func warnOfSizes(c *cobra.Command, names ...string) {
-	for _, name := range names {
-		text := c.Flag(name).Value.String()
-		if doubt := bytesize.Doubt(text); doubt != "" {
-			fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: --%s %s %s: write a size such as 64MiB\n", name, text, doubt)
-		}
-	}
-}
-
-// decimalFlag is an integer flag that ignores leading zeros. Package pflag would read 010 as the octal number 8.
-type decimalFlag struct{ pflag.Value }
-
-var leadingZeros = regexp.MustCompile(`^([-+]?)0+(\d+)$`)
-
-// Set implements pflag.Value.
-func (f decimalFlag) Set(text string) error {
-	return f.Value.Set(leadingZeros.ReplaceAllString(text, "$1$2"))
-}
-
-// useDecimalFlags makes each integer flag of a command and its subcommands a decimalFlag.
-func useDecimalFlags(c *cobra.Command) {
-	c.Flags().VisitAll(func(f *pflag.Flag) {
-		if kind := strings.TrimRight(f.Value.Type(), "0123456789"); kind == "int" || kind == "uint" {
-			f.Value = decimalFlag{f.Value}
-		}
-	})
-	for _, sub := range c.Commands() {
-		useDecimalFlags(sub)
-	}
-}
-
-// warnOfClientZone warns if no node is in the zone that the environment names. The map may be nil.
-func warnOfClientZone(stderr io.Writer, m *shardmap.Map) {
-	zone := clientzone.FromEnv()
-	if zone != "" && m != nil && !slices.ContainsFunc(m.Nodes, func(n shardmap.Node) bool { return n.Zone == zone }) {
-		fmt.Fprintf(stderr, "flotilla: warning: %s=%q has no effect, because no node is in that zone; flotilla status shows the zones\n",
-			clientzone.Env, zone)
-	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -26,7 +27,7 @@ func TestDoubtfulServerSettingsGetAWarning(t *testing.T) {
 		"GOMEMLIMIT=512": "means bytes", "GOMEMLIMIT=512MiB": "", "GOMEMLIMIT=536870912": "",
 		"FLOTILLA_USAGE_STATUS=7.5": "is ignored", "FLOTILLA_USAGE_STATUS=78": "",
 	} {
-		for _, name := range []string{"FLOTILLA_CORES", "GOMAXPROCS", "GOGC", "GOMEMLIMIT", usageStatusEnv} {
+		for _, name := range []string{"FLOTILLA_CORES", "GOMAXPROCS", "GOGC", "GOMEMLIMIT", cli.UsageStatusEnv} {
 			t.Setenv(name, "")
 		}
 		args := []string{setting}
@@ -35,7 +36,7 @@ func TestDoubtfulServerSettingsGetAWarning(t *testing.T) {
 			t.Setenv(name, value)
 			args = nil
 		}
-		command, _ := newStart(new(globals))
+		command, _ := newStart(new(cli.Globals))
 		if err := command.ParseFlags(args); err != nil {
 			t.Fatal(err)
 		}
@@ -120,7 +121,7 @@ func TestAnUnknownClientZoneGetsAWarning(t *testing.T) {
 	}
 	t.Setenv("FLOTILLA_CLIENT_ZONE", "a\n")
 	var stderr strings.Builder
-	if warnOfClientZone(&stderr, &shardmap.Map{Nodes: []shardmap.Node{{Zone: "a"}}}); stderr.Len() > 0 {
+	if cli.WarnOfClientZone(&stderr, &shardmap.Map{Nodes: []shardmap.Node{{Zone: "a"}}}); stderr.Len() > 0 {
 		t.Errorf("the zone of a node gets %q", &stderr)
 	}
 }

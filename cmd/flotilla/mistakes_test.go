@@ -12,6 +12,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
@@ -58,7 +59,7 @@ func (c testCluster) run(ctx context.Context, line string, in io.Reader, out io.
 		servers, dial = nodetest.ForwardedAddr, c.forward
 	}
 	args := append([]string{"--server=" + servers}, strings.Fields(c.flags+" "+line)...)
-	return execute(ctx, rootCommandOf(&globals{cluster: admin.Client{Dial: dial}}), args, in, out, out)
+	return execute(ctx, rootCommandOf(&cli.Globals{Cluster: admin.Client{Dial: dial}}), args, in, out, out)
 }
 
 // expect runs a command line, which must exit with code and print want. It returns the output.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/goal"
@@ -21,18 +22,18 @@ const balancedText = goal.BalancedText
 const outageMax = goal.OutageMax
 
 // waitBalanced waits until the planner has nothing left to do. It fails if a pause or a cancellation holds work back.
-func waitBalanced(ctx context.Context, g *globals, out io.Writer, view *waitView) error {
-	defer view.clear()
+func waitBalanced(ctx context.Context, g *cli.Globals, out io.Writer, view *cli.WaitView) error {
+	defer view.Clear()
 	// last is the last response, which arrived at respondedAt.
 	var last *flotillav1.ListCopiesResponse
 	var respondedAt time.Time
 	shown := obstacleLines{view: view, isPrinted: make(map[string]bool)}
 	for {
 		// Only the counts of the copies are needed.
-		q, err := g.cluster.Copies(ctx, &flotillav1.ListCopiesRequest{Confirm: true, Limit: 1})
+		q, err := g.Cluster.Copies(ctx, &flotillav1.ListCopiesRequest{Confirm: true, Limit: 1})
 		switch {
 		case err == nil && q.Balanced:
-			view.clear()
+			view.Clear()
 			printBalanced(out, q)
 			return nil
 		case err == nil:
@@ -40,16 +41,16 @@ func waitBalanced(ctx context.Context, g *globals, out io.Writer, view *waitView
 				return errors.New("the cluster is not balanced: " + strings.Join(held, "; "))
 			}
 			last, respondedAt = q, time.Now()
-			view.refresh(ctx, g)
+			view.Refresh(ctx, g)
 			shown.update(q)
 		case last == nil || admin.IsDenied(err):
 			return explainNoQueue(err)
 		case ctx.Err() == nil && time.Since(respondedAt) >= outageMax:
 			return fmt.Errorf("stopped waiting after %v without a response: %w", outageMax, explainNoQueue(err))
 		default:
-			view.draw(err.Error())
+			view.Draw(err.Error())
 		}
-		if tick.Sleep(ctx, statusEvery) != nil {
+		if tick.Sleep(ctx, cli.StatusEvery) != nil {
 			return errors.New("stopped waiting: the cluster is not balanced: " + strings.Join(waitLines(last), "; "))
 		}
 	}
@@ -68,9 +69,9 @@ func waitLines(q *flotillav1.ListCopiesResponse) []string {
 	return append(goal.ObstacleTexts(q, flotillav1.BalanceObstacle_KIND_BLOCKED), goal.ObstacleTexts(q, flotillav1.BalanceObstacle_KIND_BUSY)...)
 }
 
-// obstacleLines shows the obstacles in a waitView.
+// obstacleLines shows the obstacles in a cli.WaitView.
 type obstacleLines struct {
-	view *waitView
+	view *cli.WaitView
 	// isPrinted has the causes of the blocking obstacles that were printed, and have lasted since.
 	isPrinted map[string]bool
 }
@@ -78,8 +79,8 @@ type obstacleLines struct {
 // update draws all obstacles on a terminal. Elsewhere it prints each blocking obstacle once, and one of the others
 // whenever a line of progress is due and the view has none.
 func (l *obstacleLines) update(q *flotillav1.ListCopiesResponse) {
-	if l.view.out != nil {
-		l.view.draw(waitLines(q)...)
+	if l.view.Out != nil {
+		l.view.Draw(waitLines(q)...)
 		return
 	}
 	isBlocking := make(map[string]bool)
@@ -89,11 +90,11 @@ func (l *obstacleLines) update(q *flotillav1.ListCopiesResponse) {
 		}
 		isBlocking[o.Cause] = true
 		if !l.isPrinted[o.Cause] {
-			l.view.printLine(o.Text)
+			l.view.PrintLine(o.Text)
 		}
 	}
 	l.isPrinted = isBlocking
-	if busy := goal.ObstacleTexts(q, flotillav1.BalanceObstacle_KIND_BUSY); len(busy) > 0 && !l.view.hasProgressLine() {
-		l.view.printIfDue(busy[0])
+	if busy := goal.ObstacleTexts(q, flotillav1.BalanceObstacle_KIND_BUSY); len(busy) > 0 && !l.view.HasProgressLine() {
+		l.view.PrintIfDue(busy[0])
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
@@ -122,9 +123,9 @@ func TestMoveListShowsShardsAndReplicas(t *testing.T) {
 			t.Errorf("the queue is %+v, want the order first, and then the replicas", copies)
 		}
 		c.expect("move list", exitOK, fmt.Sprintf("and 1 shard: %d waiting", len(copies)))
-		var moves []moveJSON
+		var moves []cli.MoveJSON
 		c.noError(json.Unmarshal([]byte(c.expect("move list -o json", exitOK, "")), &moves))
-		if slices.ContainsFunc(moves, func(m moveJSON) bool { return m.ID == 0 }) {
+		if slices.ContainsFunc(moves, func(m cli.MoveJSON) bool { return m.ID == 0 }) {
 			t.Errorf("the JSON without a flag is %+v, want only moves of shards", moves)
 		}
 	})

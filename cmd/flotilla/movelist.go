@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
@@ -26,9 +27,9 @@ type moveListFlags struct {
 	queue, forecast bool
 }
 
-func newMoveListCommand(g *globals) *cobra.Command {
+func newMoveListCommand(g *cli.Globals) *cobra.Command {
 	var flags moveListFlags
-	command := withOutput(g, &cobra.Command{
+	command := cli.WithOutput(g, &cobra.Command{
 		Use:   "list",
 		Short: "List recent moves, and the queue of all copies",
 		Long: `List the latest moves that have ended, newest last, and then the queue of all
@@ -61,14 +62,14 @@ type moveListing struct {
 }
 
 // fetch requests the queue before the moves, so that a move that ends in between is not missing from both.
-func (f *moveListFlags) fetch(ctx context.Context, g *globals, _ []string) (l moveListing, err error) {
+func (f *moveListFlags) fetch(ctx context.Context, g *cli.Globals, _ []string) (l moveListing, err error) {
 	switch {
 	case f.forecast:
 		l.queue, err = awaitForecast(ctx, g)
 	case f.queue:
-		l.queue, err = g.cluster.Copies(ctx, new(flotillav1.ListCopiesRequest))
-	case g.output != "json":
-		l.queue, err = g.cluster.Copies(ctx, &flotillav1.ListCopiesRequest{Forecast: true})
+		l.queue, err = g.Cluster.Copies(ctx, new(flotillav1.ListCopiesRequest))
+	case g.Output != "json":
+		l.queue, err = g.Cluster.Copies(ctx, &flotillav1.ListCopiesRequest{Forecast: true})
 		if errors.Is(err, admin.ErrUnknownCall) {
 			err = nil
 		}
@@ -76,7 +77,7 @@ func (f *moveListFlags) fetch(ctx context.Context, g *globals, _ []string) (l mo
 	if err != nil {
 		return l, explainNoQueue(err)
 	}
-	l.moves, _, err = g.cluster.Moves(ctx, false /* brief */)
+	l.moves, _, err = g.Cluster.Moves(ctx, false /* brief */)
 	return l, err
 }
 
@@ -89,9 +90,9 @@ func explainNoQueue(err error) error {
 }
 
 // awaitForecast returns the queue with a complete forecast.
-func awaitForecast(ctx context.Context, g *globals) (*flotillav1.ListCopiesResponse, error) {
+func awaitForecast(ctx context.Context, g *cli.Globals) (*flotillav1.ListCopiesResponse, error) {
 	for began := time.Now(); time.Since(began) < forecastWaitMax; {
-		queue, err := g.cluster.Copies(ctx, &flotillav1.ListCopiesRequest{Forecast: true})
+		queue, err := g.Cluster.Copies(ctx, &flotillav1.ListCopiesRequest{Forecast: true})
 		if err != nil || !queue.ForecastPending {
 			return queue, err
 		}
@@ -129,18 +130,18 @@ func (l moveListing) movesOutsideQueue() []*flotillav1.Move {
 func (f *moveListFlags) print(out io.Writer, l moveListing) error {
 	moves, copies := l.movesOutsideQueue(), l.copies()
 	if !f.onlyQueue() && (len(moves) > 0 || len(copies) == 0) {
-		if err := printMoves(out, moves); err != nil || l.queue == nil {
+		if err := cli.PrintMoves(out, moves); err != nil || l.queue == nil {
 			return err
 		}
 		fmt.Fprintln(out)
 	}
 	if len(copies) > 0 {
-		t := newTable(out, "stage", "urgency", "move", "copy", "from", "to", "bytes", "detail")
+		t := cli.NewTable(out, "stage", "urgency", "move", "copy", "from", "to", "bytes", "detail")
 		for _, c := range copies {
 			subject, from, to := c.route()
-			t.row(report.StageName(c.Stage), cmp.Or(c.Urgency, "-"), idText(c.Move), subject, from, to, c.bytesText(), cmp.Or(c.detail(), "-"))
+			t.Row(report.StageName(c.Stage), cmp.Or(c.Urgency, "-"), cli.IDText(c.Move), subject, from, to, c.bytesText(), cmp.Or(c.detail(), "-"))
 		}
-		if err := t.flush(); err != nil {
+		if err := t.Flush(); err != nil {
 			return err
 		}
 		fmt.Fprintln(out)
@@ -179,9 +180,9 @@ func (c listedCopy) route() (subject, from, to string) {
 func (c listedCopy) bytesText() string {
 	if m := c.move; m != nil && (m.BytesDone >= 0 || m.BytesTotal >= 0) {
 		if c.Stage == flotillav1.QueuedCopy_STAGE_WAITING {
-			return moveProgress(m)
+			return cli.MoveProgress(m)
 		}
-		return moveProgress(m) + rateText(m, time.Now())
+		return cli.MoveProgress(m) + cli.RateText(m, time.Now())
 	}
 	switch {
 	case c.BytesDone > 0 && c.BytesDone < c.BytesTotal:
@@ -221,13 +222,13 @@ type copyJSON struct {
 	WaitingFor string  `json:"waiting_for"`
 	BytesDone  uint64  `json:"bytes_done"`
 	// BytesTotal is an estimate.
-	BytesTotal uint64    `json:"bytes_total"`
-	Move       *moveJSON `json:"move"`
+	BytesTotal uint64        `json:"bytes_total"`
+	Move       *cli.MoveJSON `json:"move"`
 }
 
 func (f *moveListFlags) toJSON(l moveListing) any {
 	if !f.onlyQueue() {
-		return report.ConvertAll(l.moves, toMoveJSON)
+		return report.ConvertAll(l.moves, cli.ToMoveJSON)
 	}
 	return report.ConvertAll(l.copies(), toCopyJSON)
 }
@@ -242,7 +243,7 @@ func toCopyJSON(c listedCopy) copyJSON {
 		j.Node = &c.NodeId
 	}
 	if m := c.move; m != nil {
-		j.Move = new(toMoveJSON(m))
+		j.Move = new(cli.ToMoveJSON(m))
 		j.BytesDone = uint64(max(0, m.BytesDone))
 		if m.BytesTotal >= 0 {
 			j.BytesTotal = uint64(m.BytesTotal)

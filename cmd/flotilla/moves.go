@@ -1,89 +1,33 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-func parseNumber(argName, text string) (uint64, error) {
-	n, err := strconv.ParseUint(text, 10, 64)
-	if err != nil {
-		return 0, usagef("%s %q: want a number", argName, text)
-	}
-	return n, nil
-}
-
-func newMoveCommand(g *globals) *cobra.Command {
-	return newParentCommand("move", "List, await, pause and cancel moves",
+func newMoveCommand(g *cli.Globals) *cobra.Command {
+	return cli.NewParentCommand("move", "List, await, pause and cancel moves",
 		`List, await, pause and cancel the moves of shards and the copies of replicas.
 "flotilla shard move" starts a move.`,
 		newMoveListCommand(g), newMoveWaitCommand(g), newMovePauseCommand(g), newMoveResumeCommand(g),
 		newMoveCancelCommand(g), newMoveFinishCommand(g))
 }
 
-func printMoves(out io.Writer, moves []*flotillav1.Move) error {
-	t := newTable(out, "move", "shard", "from", "to", "phase", "bytes", "pause", "verified", "waiting for")
-	for _, m := range moves {
-		pause, waiting := "-", m.WaitingFor
-		if m.PauseUs > 0 {
-			pause = (time.Duration(m.PauseUs) * time.Microsecond).Round(10 * time.Microsecond).String()
-		}
-		waiting = cmp.Or(waiting, "-")
-		t.row(m.Id, m.Shard, m.From, m.To, m.Phase, moveProgress(m)+rateText(m, time.Now()), pause, m.Verified, waiting)
-	}
-	return t.flush()
-}
-
-// rateText returns a move's rate, or "" if it is not known.
-func rateText(m *flotillav1.Move, now time.Time) string {
-	if r := bytesPerSecond(m, now); r > 0 {
-		return fmt.Sprintf(" at %s/s", bytesize.Text(r))
-	}
-	return ""
-}
-
-// bytesPerSecond returns the average bytes per second that a move has copied. It returns -1 if the move has ended, is
-// verifying its copy, has copied nothing, or began less than a second ago.
-func bytesPerSecond(m *flotillav1.Move, now time.Time) int64 {
-	began, err := time.Parse(time.RFC3339, cmp.Or(m.Begun, m.Started))
-	took := now.Sub(began)
-	if err != nil || m.Ended != "" || m.Phase == "verifying" || m.BytesDone <= 0 || took < time.Second {
-		return -1
-	}
-	return int64(float64(m.BytesDone) / took.Seconds())
-}
-
-// moveProgress describes how many of a move's bytes have been copied.
-func moveProgress(m *flotillav1.Move) string {
-	switch {
-	case m.BytesDone < 0 && m.BytesTotal < 0:
-		return "-"
-	case m.BytesTotal < 0:
-		return bytesize.Text(m.BytesDone)
-	case m.BytesDone < 0 || m.BytesDone >= m.BytesTotal:
-		return bytesize.Text(m.BytesTotal)
-	}
-	return fmt.Sprintf("%s of %s", bytesize.Text(m.BytesDone), bytesize.Text(m.BytesTotal))
-}
-
 // pollInterval is the interval at which a waiting command polls the cluster.
 const pollInterval = 200 * time.Millisecond
 
-func newMoveWaitCommand(g *globals) *cobra.Command {
+func newMoveWaitCommand(g *cli.Globals) *cobra.Command {
 	var timeout time.Duration
 	var balanced bool
 	wait := &cobra.Command{
@@ -103,18 +47,18 @@ pause or a cancellation holds work back.`,
   flotilla move wait --balanced --timeout 2h`,
 		RunE: func(c *cobra.Command, args []string) error {
 			if balanced && len(args) > 0 {
-				return usagef("--balanced waits for all moves, and takes no IDs")
+				return cli.Usagef("--balanced waits for all moves, and takes no IDs")
 			}
 			var ids []uint64
 			for _, arg := range args {
-				id, err := parseNumber("ID", arg)
+				id, err := cli.ParseNumber("ID", arg)
 				if err != nil {
 					return err
 				}
 				ids = append(ids, id)
 			}
 			ctx := c.Context()
-			if err := checkNotNegative("--timeout", timeout); err != nil {
+			if err := cli.CheckNotNegative("--timeout", timeout); err != nil {
 				return err
 			}
 			if timeout > 0 {
@@ -123,9 +67,9 @@ pause or a cancellation holds work back.`,
 				defer cancel()
 			}
 			if balanced {
-				return waitBalanced(ctx, g, c.OutOrStdout(), newWaitView(c.ErrOrStderr()))
+				return waitBalanced(ctx, g, c.OutOrStdout(), cli.NewWaitView(c.ErrOrStderr()))
 			}
-			return waitMoves(ctx, g, ids, newWaitView(c.ErrOrStderr()))
+			return waitMoves(ctx, g, ids, cli.NewWaitView(c.ErrOrStderr()))
 		},
 	}
 	wait.Flags().DurationVar(&timeout, "timeout", 0, "give up after this time (0 means never)")
@@ -134,11 +78,11 @@ pause or a cancellation holds work back.`,
 }
 
 // waitMoves waits for the moves with the given IDs. Without IDs, it waits until no move is in progress or planned.
-func waitMoves(ctx context.Context, g *globals, ids []uint64, view *waitView) error {
-	defer view.clear()
+func waitMoves(ctx context.Context, g *cli.Globals, ids []uint64, view *cli.WaitView) error {
+	defer view.Clear()
 	awaited := make(map[uint64]bool)
 	for {
-		moves, planned, err := g.cluster.Moves(ctx, false /* brief */)
+		moves, planned, err := g.Cluster.Moves(ctx, false /* brief */)
 		if err != nil {
 			return err
 		}
@@ -153,8 +97,8 @@ func waitMoves(ctx context.Context, g *globals, ids []uint64, view *waitView) er
 		if len(unfinished) == 0 && planned == 0 {
 			return checkCompleted(moves, awaited)
 		}
-		view.refresh(ctx, g)
-		view.draw(report.ConvertAll(unfinished, moveLine)...)
+		view.Refresh(ctx, g)
+		view.Draw(report.ConvertAll(unfinished, cli.MoveLine)...)
 		select {
 		case <-ctx.Done():
 			if len(unfinished) == 0 {
@@ -216,7 +160,7 @@ func describeMove(m *flotillav1.Move) string {
 	return text
 }
 
-func newMoveFinishCommand(g *globals) *cobra.Command {
+func newMoveFinishCommand(g *cli.Globals) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "finish ID",
 		Short: "End a move that keeps its old copies, and delete them",
@@ -229,11 +173,11 @@ itself. If not, the new group may have wrong values. The log of its leader
 names the first key that differs. Correct the keys, or restore them from a
 backup. Then run this command, which deletes the old copies for good.`,
 		Example: "  flotilla move finish 12 --accept-loss",
-		Args:    checkArgs,
+		Args:    cli.CheckArgs,
 	}
 	acceptLoss := command.Flags().Bool("accept-loss", false, "delete the old copies, although they may be the only right ones")
 	command.RunE = func(c *cobra.Command, args []string) error {
-		id, err := parseNumber("ID", args[0])
+		id, err := cli.ParseNumber("ID", args[0])
 		if err != nil {
 			return err
 		}
@@ -242,13 +186,13 @@ backup. Then run this command, which deletes the old copies for good.`,
 				"which may be the only right ones", id)
 		}
 		change := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_FinishMove{FinishMove: id}}
-		if _, err := admin.Call(c.Context(), &g.cluster, flotillav1.ClusterClient.ChangeCluster, change); err != nil {
+		if _, err := admin.Call(c.Context(), &g.Cluster, flotillav1.ClusterClient.ChangeCluster, change); err != nil {
 			return err
 		}
 		fmt.Fprintf(c.OutOrStdout(), "move %d deletes its old copies; flotilla move wait %d waits for that\n", id, id)
-		g.order.Move = id
-		g.pursue(goal.MoveEnded(id))
+		g.Order.Move = id
+		g.Pursue(goal.MoveEnded(id))
 		return nil
 	}
-	return asOrder(g, command, "the old copies are deleted")
+	return cli.AsOrder(g, command, "the old copies are deleted")
 }

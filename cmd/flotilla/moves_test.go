@@ -1,11 +1,9 @@
 package main
 
 import (
-	"bytes"
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/concern"
@@ -13,32 +11,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 )
-
-// TestMovesSayHowFastTheyGo checks that a move shows a rate only while it is copying and the rate is known.
-func TestMovesSayHowFastTheyGo(t *testing.T) {
-	now := time.Now()
-	m := &flotillav1.Move{Phase: "importing", BytesDone: 30 << 20, BytesTotal: 60 << 20, Started: now.Add(-10 * time.Second).UTC().Format(time.RFC3339Nano)}
-	if got := moveProgress(m) + rateText(m, now); got != "30.0 MiB of 60.0 MiB at 3.0 MiB/s" {
-		t.Errorf("got %q, want the progress and the rate", got)
-	}
-	var out bytes.Buffer
-	if err := printMoves(&out, []*flotillav1.Move{m}); err != nil || !strings.Contains(out.String(), "MiB/s") {
-		t.Errorf("got %q, %v; want a list with the rate", out.String(), err)
-	}
-	for _, change := range []func(*flotillav1.Move){
-		func(m *flotillav1.Move) { m.Started = now.UTC().Format(time.RFC3339Nano) },
-		func(m *flotillav1.Move) { m.Started = "" },
-		func(m *flotillav1.Move) { m.BytesDone = -1 },
-		func(m *flotillav1.Move) { m.Ended = m.Started },
-		func(m *flotillav1.Move) { m.Phase = "verifying" },
-	} {
-		other := &flotillav1.Move{Phase: m.Phase, BytesDone: m.BytesDone, BytesTotal: m.BytesTotal, Started: m.Started}
-		change(other)
-		if bytesPerSecond(other, now) != -1 || rateText(other, now) != "" {
-			t.Errorf("%+v: got the rate %q, want none", other, rateText(other, now))
-		}
-	}
-}
 
 // TestWaitingForAllMovesReportsTheirOutcomes checks that the wait fails if a move is cancelled meanwhile. It does not
 // fail if that move never began, or if a later move of the same shard followed.
@@ -61,24 +33,6 @@ func TestWaitingForAllMovesReportsTheirOutcomes(t *testing.T) {
 	if err := checkCompleted(moves, awaited); err == nil || !strings.Contains(err.Error(), "move 4") {
 		t.Errorf("a cancelled move: got %v, want an error that names move 4", err)
 	}
-}
-
-// TestTheProgressBarErasesItsLines checks that the bar erases its lines, and turns off line wrapping.
-func TestTheProgressBarErasesItsLines(t *testing.T) {
-	var out bytes.Buffer
-	b := &bar{out: &out}
-	b.show([]string{"a", "b"})
-	out.Reset()
-	b.show(make([]string, barLinesMax+3))
-	if got := out.String(); strings.Count(got, eraseLine) != 2 || !strings.Contains(got, "and 3 more") || !strings.HasPrefix(strings.TrimPrefix(got, eraseLine+eraseLine), disableWrap) || !strings.HasSuffix(got, enableWrap) {
-		t.Errorf("got %q, want two erased lines and then a truncated list without wrapping", got)
-	}
-	out.Reset()
-	b.clear()
-	if strings.Count(out.String(), eraseLine) != barLinesMax+1 {
-		t.Errorf("got %q from clear, want all lines erased", out.String())
-	}
-	(&bar{}).show([]string{"nobody sees it"})
 }
 
 func TestMoveFinishEndsAMoveWhoseCopiesDiffer(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
@@ -85,7 +86,7 @@ func TestLongOrdersForNodesAndReplicas(t *testing.T) {
 		}
 		c.reach("group unpin 2")
 
-		c.endsAs(c.startOrder("settings set leader-zone d --wait"), orderFailed, "balancing is off")
+		c.endsAs(c.startOrder("settings set leader-zone d --wait"), cli.OrderFailed, "balancing is off")
 		c.expect("status", exitOK, "no replica in the leader-zone")
 		c.mustRun("settings set balancing on")
 		c.reach("settings set leader-zone d")
@@ -98,7 +99,7 @@ func TestLongOrdersForNodesAndReplicas(t *testing.T) {
 		}
 		// No node can take the replicas of the removed one.
 		c.Kill(4)
-		c.endsAs(c.startOrder("node remove n5 --wait"), orderFailed, "the planner finds no way")
+		c.endsAs(c.startOrder("node remove n5 --wait"), cli.OrderFailed, "the planner finds no way")
 	})
 }
 
@@ -124,13 +125,13 @@ func TestLongAWaitFailsIfItsOrderIsUndone(t *testing.T) {
 			time.Sleep(5 * time.Second)
 			began := time.Now()
 			c.reach("%s", step.undo)
-			c.endsAs(waiting, orderFailed, step.text)
+			c.endsAs(waiting, cli.OrderFailed, step.text)
 			// The config group is so small that its replica has moved.
 			if _, got, _ := strings.Cut(c.layout(), " 2:"); !strings.HasSuffix(before, got) || time.Since(began) > 5*time.Second {
 				t.Errorf("%v after %s, the replicas are %s; want %s", time.Since(began), step.undo, c.layout(), before)
 			}
 		}
-		c.endsAs(c.startOrder(fmt.Sprint("node drain --wait --timeout 3s ", from)), orderFailed, "stopped waiting, but the order stands")
+		c.endsAs(c.startOrder(fmt.Sprint("node drain --wait --timeout 3s ", from)), cli.OrderFailed, "stopped waiting, but the order stands")
 	})
 }
 
@@ -143,7 +144,7 @@ func TestLongAWaitFailsIfItsTargetIsLost(t *testing.T) {
 		c.awaitLearner()
 		c.Kill(slices.IndexFunc(c.Nodes, func(n *cluster.Node) bool { return n.Name == c.Map().Nodes[to-1].Name }))
 		began := time.Now()
-		c.endsAs(waiting, orderFailed, "the goal cannot be reached now")
+		c.endsAs(waiting, cli.OrderFailed, "the goal cannot be reached now")
 		if took := time.Since(began); took < goal.Patience || took > 3*time.Minute {
 			t.Errorf("the wait has failed after %v", took)
 		}
@@ -156,7 +157,7 @@ func TestLongAWaitNamesAPauseAndACancellation(t *testing.T) {
 		from, to := c.replicaOrder()
 		drain := fmt.Sprint("node drain --wait ", from)
 		c.mustRun("move pause --wait -o json")
-		c.endsAs(c.startOrder(drain), orderFailed, "moves are paused until somebody runs flotilla move resume")
+		c.endsAs(c.startOrder(drain), cli.OrderFailed, "moves are paused until somebody runs flotilla move resume")
 		c.mustRun("move resume --wait -o json")
 		waiting := []<-chan orderResult{
 			c.startOrder(drain), c.startOrder(fmt.Sprint("group move-replica --wait 2 ", from, to)), c.startOrder("group remove 3 --wait"),
@@ -164,10 +165,10 @@ func TestLongAWaitNamesAPauseAndACancellation(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		c.mustRun("move cancel --all --wait -o json")
 		for _, done := range waiting {
-			c.endsAs(done, orderFailed, "the order was undone")
+			c.endsAs(done, cli.OrderFailed, "the order was undone")
 		}
 		c.mustRun("settings set copy-rate default", "move pause --for 50s")
-		c.endsAs(c.startOrder(drain), orderDone, "flotilla move resume ends that earlier")
+		c.endsAs(c.startOrder(drain), cli.OrderDone, "flotilla move resume ends that earlier")
 	})
 }
 
@@ -183,7 +184,7 @@ func TestLongADrainOutlastsARestart(t *testing.T) {
 		time.Sleep(4 * goal.Patience)
 		c.Start(target)
 		c.mustRun("settings set copy-rate default")
-		c.endsAs(waiting, orderDone, "may return within 5m0s")
+		c.endsAs(waiting, cli.OrderDone, "may return within 5m0s")
 	})
 }
 

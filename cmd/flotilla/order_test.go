@@ -11,6 +11,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 )
@@ -56,7 +57,7 @@ func TestSeveralNodesNeedLevel6(t *testing.T) {
 
 // orderResult is how an order with -o json has ended.
 type orderResult struct {
-	orderJSON
+	cli.OrderJSON
 	code           int
 	stdout, stderr string
 }
@@ -67,22 +68,22 @@ func (c testCluster) startOrder(line string) <-chan orderResult {
 	args := append(strings.Fields(line), "-o", "json", "--server="+strings.Join(c.Servers(), ","))
 	go func() {
 		var stdout, stderr strings.Builder
-		code := execute(c.t.Context(), rootCommandOf(&globals{cluster: admin.Client{Dial: c.dial}}), args, strings.NewReader(""), &stdout, &stderr)
+		code := execute(c.t.Context(), rootCommandOf(&cli.Globals{Cluster: admin.Client{Dial: c.dial}}), args, strings.NewReader(""), &stdout, &stderr)
 		done <- orderResult{code: code, stdout: stdout.String(), stderr: stderr.String()}
 	}()
 	return done
 }
 
 // endsAs waits for an order, which must print one JSON object with the given state, and the given text on stderr.
-func (c testCluster) endsAs(done <-chan orderResult, state orderState, text string) (r orderResult) {
+func (c testCluster) endsAs(done <-chan orderResult, state cli.OrderState, text string) (r orderResult) {
 	c.t.Helper()
 	select {
 	case r = <-done:
 	case <-time.After(5 * time.Minute):
 		c.t.Fatalf("the order has not ended, want the state %s and %q", state, text)
 	}
-	err := json.Unmarshal([]byte(r.stdout), &r.orderJSON)
-	hasFailed := state == orderFailed
+	err := json.Unmarshal([]byte(r.stdout), &r.OrderJSON)
+	hasFailed := state == cli.OrderFailed
 	if err != nil || r.State != state || (r.code == exitFailed) != hasFailed || (r.Error != "") != hasFailed || !strings.Contains(r.stderr, text) {
 		c.t.Fatalf("exit %d with %s%s(%v); want the state %s and %q", r.code, r.stdout, r.stderr, err, state, text)
 	}
@@ -92,7 +93,7 @@ func (c testCluster) endsAs(done <-chan orderResult, state orderState, text stri
 // reach runs an order with --wait, which must succeed.
 func (c testCluster) reach(format string, args ...any) orderResult {
 	c.t.Helper()
-	return c.endsAs(c.startOrder(fmt.Sprintf(format, args...)+" --wait"), orderDone, "")
+	return c.endsAs(c.startOrder(fmt.Sprintf(format, args...)+" --wait"), cli.OrderDone, "")
 }
 
 func TestOrdersForShards(t *testing.T) {
@@ -114,7 +115,7 @@ func TestOrdersForShards(t *testing.T) {
 			}
 		}
 		c.expect("shard move 0-3,8 3", exitFailed, "there is no shard 8")
-		if r := c.endsAs(c.startOrder("shard move 0-3,6 3 --dry-run --wait"), orderDryRun, ""); len(r.Forecast.Shards) == 0 {
+		if r := c.endsAs(c.startOrder("shard move 0-3,6 3 --dry-run --wait"), cli.OrderDryRun, ""); len(r.Forecast.Shards) == 0 {
 			t.Errorf("the dry run foresees no move: %s", r.stdout)
 		}
 		check("")
@@ -143,7 +144,7 @@ func TestOrdersForShards(t *testing.T) {
 		if n := len(c.Map().Groups); n != 3 {
 			t.Errorf("there are %d groups after the removal, want 3", n)
 		}
-		move := c.endsAs(c.startOrder("shard move 0 3"), orderRecorded, "").Move
+		move := c.endsAs(c.startOrder("shard move 0 3"), cli.OrderRecorded, "").Move
 		c.mustRun(fmt.Sprint("move wait ", move))
 		c.reach("move finish %d --accept-loss", move)
 		c.reach("upgrade finish")

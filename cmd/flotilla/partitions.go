@@ -10,14 +10,15 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 	"github.com/flotilla-kv/flotilla/internal/ops/partitions"
 )
 
-func newPartitionsCommand(g *globals) *cobra.Command {
-	return newParentCommand("partitions", "Show and steer the workers of a service on client/partition",
+func newPartitionsCommand(g *cli.Globals) *cobra.Command {
+	return cli.NewParentCommand("partitions", "Show and steer the workers of a service on client/partition",
 		`A service that uses the Go package client/partition has a set of partitions,
 which its workers divide among themselves. These commands show a set, empty a
 worker, and move a partition. They need rights only for the keys that begin
@@ -26,7 +27,7 @@ with SET/. For the cluster's own data, see "flotilla shard".`,
 		newPartitionsMoveCommand(g), newPartitionsUnpinCommand(g))
 }
 
-func newPartitionsDrainCommand(g *globals) *cobra.Command {
+func newPartitionsDrainCommand(g *cli.Globals) *cobra.Command {
 	return asPartitionsOrder(g, &cobra.Command{
 		Use:   "drain SET WORKER",
 		Short: "Move all partitions off a worker",
@@ -44,18 +45,18 @@ It belongs to the worker's name, and lasts through restarts until
 	})
 }
 
-func newPartitionsUndrainCommand(g *globals) *cobra.Command {
+func newPartitionsUndrainCommand(g *cli.Globals) *cobra.Command {
 	return asPartitionsOrder(g, &cobra.Command{
 		Use:   "undrain SET WORKER",
 		Short: "End the drain of a worker",
 		Long: `End the drain of WORKER, so that it gets partitions again. This also removes the
 drain of a worker that is gone.`,
-	}, alwaysWaits, func(ctx context.Context, set *partitions.Set, args []string) (partitions.Order, error) {
+	}, cli.AlwaysWaits, func(ctx context.Context, set *partitions.Set, args []string) (partitions.Order, error) {
 		return set.Undrain(ctx, args[1])
 	})
 }
 
-func newPartitionsMoveCommand(g *globals) *cobra.Command {
+func newPartitionsMoveCommand(g *cli.Globals) *cobra.Command {
 	return asPartitionsOrder(g, &cobra.Command{
 		Use:   "move SET PARTITION WORKER",
 		Short: "Move a partition to a worker, and pin it there",
@@ -79,7 +80,7 @@ holds the move up for 30 s. The pin stays even then.`,
 	})
 }
 
-func newPartitionsUnpinCommand(g *globals) *cobra.Command {
+func newPartitionsUnpinCommand(g *cli.Globals) *cobra.Command {
 	unpin := &cobra.Command{
 		Use:   "unpin SET [PARTITION]",
 		Short: "Unpin a partition, so that the workers may move it",
@@ -87,10 +88,10 @@ func newPartitionsUnpinCommand(g *globals) *cobra.Command {
 stays where it is until the workers have a reason to move it.`,
 	}
 	all := unpin.Flags().Bool("all", false, "remove all pins of the set")
-	return asPartitionsOrder(g, unpin, alwaysWaits, func(ctx context.Context, set *partitions.Set, args []string) (partitions.Order, error) {
+	return asPartitionsOrder(g, unpin, cli.AlwaysWaits, func(ctx context.Context, set *partitions.Set, args []string) (partitions.Order, error) {
 		switch {
 		case *all == (len(args) == 2):
-			return partitions.Order{}, usagef("want either PARTITION or --all")
+			return partitions.Order{}, cli.Usagef("want either PARTITION or --all")
 		case *all:
 			return set.UnpinAll(ctx)
 		}
@@ -105,25 +106,25 @@ stays where it is until the workers have a reason to move it.`,
 func parsePartition(arg string) (int, error) {
 	id, err := strconv.Atoi(arg)
 	if err != nil {
-		return 0, usagef("PARTITION %q: want a number", arg)
+		return 0, cli.Usagef("PARTITION %q: want a number", arg)
 	}
 	return id, nil
 }
 
 // withSet calls the function work with the set of the given name.
-func withSet(ctx context.Context, g *globals, name string, work func(context.Context, *partitions.Set) error) error {
-	kv, err := g.cluster.NewKV(client.Options{Timeout: dataTimeoutDefault})
+func withSet(ctx context.Context, g *cli.Globals, name string, work func(context.Context, *partitions.Set) error) error {
+	kv, err := g.Cluster.NewKV(client.Options{Timeout: cli.DataTimeoutDefault})
 	if err != nil {
 		return err
 	}
 	defer kv.Close()
 	set, err := partitions.New(kv, name)
 	if err != nil {
-		return usagef("SET %q: %w", name, err)
+		return cli.Usagef("SET %q: %w", name, err)
 	}
-	return g.cluster.WhileReachable(ctx, kv, false /* awaitClosedPorts */, func(ctx context.Context) error {
+	return g.Cluster.WhileReachable(ctx, kv, false /* awaitClosedPorts */, func(ctx context.Context) error {
 		// A client waits for a cluster to be created, but a new cluster has no set.
-		_, err := admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{AnyHash: true})
+		_, err := admin.Call(ctx, &g.Cluster, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{AnyHash: true})
 		if refusals.Of(err) == refusals.NotInitialised {
 			return err
 		}
@@ -131,23 +132,23 @@ func withSet(ctx context.Context, g *globals, name string, work func(context.Con
 	})
 }
 
-// asPartitionsOrder is like asOrder, for a command whose first argument is a set. Such an order waits by default, because
+// asPartitionsOrder is like cli.AsOrder, for a command whose first argument is a set. Such an order waits by default, because
 // it takes seconds and not hours.
-func asPartitionsOrder(g *globals, command *cobra.Command, waitsUntil string, give func(context.Context, *partitions.Set, []string) (partitions.Order, error)) *cobra.Command {
+func asPartitionsOrder(g *cli.Globals, command *cobra.Command, waitsUntil string, give func(context.Context, *partitions.Set, []string) (partitions.Order, error)) *cobra.Command {
 	var set *partitions.Set
-	command.Args = checkArgs
+	command.Args = cli.CheckArgs
 	command.RunE = func(c *cobra.Command, args []string) error {
 		order, err := give(c.Context(), set, args)
 		if err != nil {
 			return err
 		}
 		if order.Await != nil {
-			g.order.await = func(ctx context.Context, stderr io.Writer) error { return awaitPartitions(ctx, order, stderr) }
+			g.Order.Await = func(ctx context.Context, stderr io.Writer) error { return awaitPartitions(ctx, order, stderr) }
 		}
 		_, err = fmt.Fprintln(c.OutOrStdout(), order.Message)
 		return err
 	}
-	giveAndWait := asOrder(g, command, waitsUntil).RunE
+	giveAndWait := cli.AsOrder(g, command, waitsUntil).RunE
 	command.RunE = func(c *cobra.Command, args []string) error {
 		return withSet(c.Context(), g, args[0], func(ctx context.Context, s *partitions.Set) error {
 			set = s
@@ -155,7 +156,7 @@ func asPartitionsOrder(g *globals, command *cobra.Command, waitsUntil string, gi
 			return giveAndWait(c, args)
 		})
 	}
-	if wait := command.Flags().Lookup("wait"); waitsUntil != alwaysWaits {
+	if wait := command.Flags().Lookup("wait"); waitsUntil != cli.AlwaysWaits {
 		wait.DefValue = "true"
 		wait.Value.Set(wait.DefValue)
 	}
@@ -164,19 +165,19 @@ func asPartitionsOrder(g *globals, command *cobra.Command, waitsUntil string, gi
 
 // awaitPartitions waits for an order, and shows the progress on stderr.
 func awaitPartitions(ctx context.Context, order partitions.Order, stderr io.Writer) error {
-	view := partitionsView{&goalView{waitView: newWaitView(stderr)}}
-	defer view.clear()
+	view := partitionsView{&cli.GoalView{WaitView: cli.NewWaitView(stderr)}}
+	defer view.Clear()
 	reached, err := order.Await(ctx, view)
 	if err == nil {
-		view.printLine(reached)
+		view.PrintLine(reached)
 	}
 	return err
 }
 
 // partitionsView also prints the progress if the output is not a terminal.
-type partitionsView struct{ *goalView }
+type partitionsView struct{ *cli.GoalView }
 
 func (v partitionsView) Update(p goal.Progress, status *flotillav1.ClusterStatus) {
-	v.printIfDue(p.Text)
-	v.goalView.Update(p, status)
+	v.PrintIfDue(p.Text)
+	v.GoalView.Update(p, status)
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/client/partition"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 	"github.com/flotilla-kv/flotilla/internal/ops/partitions"
 	"github.com/flotilla-kv/flotilla/internal/partitions/plan"
@@ -305,7 +306,7 @@ func TestPartitionsDrainWaitsThroughAnOutage(t *testing.T) {
 		s.join("b", 0)
 		s.expectWhile("partitions drain carts a", exitOK, "has no partitions", func() {
 			s.Stop(0)
-			time.Sleep(2 * dataTimeoutDefault)
+			time.Sleep(2 * cli.DataTimeoutDefault)
 			s.Start(0)
 		})
 		s.mustRun("partitions undrain carts a")

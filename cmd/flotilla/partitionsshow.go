@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/partitions"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/shardctrler"
@@ -32,7 +33,7 @@ type keyPartitionJSON struct {
 	partitions.Partition
 }
 
-func newPartitionsShowCommand(g *globals) *cobra.Command {
+func newPartitionsShowCommand(g *cli.Globals) *cobra.Command {
 	show := &cobra.Command{
 		Use:   "show SET",
 		Short: "Show the workers of a set, and the partitions that are not served",
@@ -51,15 +52,15 @@ and the drains and pins. These are the states of a worker:
 The exit code is 0 whenever the set could be read.`,
 		Example: `  flotilla partitions show carts
   flotilla partitions show carts --key user:42`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}
-	var keys keySyntax
-	keys.add(show.Flags())
+	var keys cli.KeySyntax
+	keys.Add(show.Flags())
 	all := show.Flags().Bool("all", false, "list all partitions, drains and pins")
 	key := show.Flags().String("key", "", "show only the partition and the owner of this `KEY`")
 	show.MarkFlagsMutuallyExclusive("all", "key")
 	show.RunE = func(c *cobra.Command, args []string) error {
-		if err := keys.decodeAll(key); err != nil {
+		if err := keys.DecodeAll(key); err != nil {
 			return err
 		}
 		return withSet(c.Context(), g, args[0], func(ctx context.Context, set *partitions.Set) error {
@@ -69,24 +70,24 @@ The exit code is 0 whenever the set could be read.`,
 			return showSet(ctx, g, c.OutOrStdout(), set, *all)
 		})
 	}
-	g.addOutputFlag(show)
+	g.AddOutputFlag(show)
 	return show
 }
 
-func showPartitionOfKey(ctx context.Context, g *globals, out io.Writer, set *partitions.Set, key string) error {
+func showPartitionOfKey(ctx context.Context, g *cli.Globals, out io.Writer, set *partitions.Set, key string) error {
 	p, err := set.Locate(ctx, key)
 	if err != nil {
 		return err
 	}
-	if g.output == "json" {
-		return writeJSON(out, keyPartitionJSON{Key: key, KeyBase64: base64IfBinary(key), Partition: p})
+	if g.Output == "json" {
+		return cli.WriteJSON(out, keyPartitionJSON{Key: key, KeyBase64: cli.Base64IfBinary(key), Partition: p})
 	}
-	t := newTable(out, "key", "partition", "state", "worker", "address", "detail")
-	t.row(report.PrintableKey(key), p.ID, p.State, cmp.Or(p.Worker, "-"), cmp.Or(p.Address, "-"), cmp.Or(p.Detail, "-"))
-	return t.flush()
+	t := cli.NewTable(out, "key", "partition", "state", "worker", "address", "detail")
+	t.Row(report.PrintableKey(key), p.ID, p.State, cmp.Or(p.Worker, "-"), cmp.Or(p.Address, "-"), cmp.Or(p.Detail, "-"))
+	return t.Flush()
 }
 
-func showSet(ctx context.Context, g *globals, out io.Writer, set *partitions.Set, all bool) error {
+func showSet(ctx context.Context, g *cli.Globals, out io.Writer, set *partitions.Set, all bool) error {
 	s, err := set.Status(ctx)
 	if err != nil {
 		return err
@@ -96,8 +97,8 @@ func showSet(ctx context.Context, g *globals, out io.Writer, set *partitions.Set
 		rowsMax = setRowsMax
 		s.Partitions = slices.DeleteFunc(s.Partitions, func(p partitions.Partition) bool { return !p.NeedsAttention() })
 	}
-	if g.output == "json" {
-		return writeJSON(out, s)
+	if g.Output == "json" {
+		return cli.WriteJSON(out, s)
 	}
 	var text strings.Builder
 	printSetSummary(&text, s)
@@ -133,11 +134,11 @@ func printRows(out *strings.Builder, rows [][]any, limit int, columns ...string)
 		return
 	}
 	fmt.Fprintln(out)
-	t := newTable(out, columns...)
+	t := cli.NewTable(out, columns...)
 	for _, row := range rows[:min(len(rows), limit)] {
-		t.row(row...)
+		t.Row(row...)
 	}
-	t.flush()
+	t.Flush()
 	if len(rows) > limit {
 		fmt.Fprintf(out, "and %s; --all lists them\n", report.CountWithNoun(len(rows)-limit, "more row"))
 	}
@@ -207,7 +208,7 @@ func setNotes(s partitions.Status) (notes []string) {
 			old = append(old[:namesMax], fmt.Sprintf("%d more", len(old)-namesMax))
 		}
 		notes = append(notes, fmt.Sprintf("The set is mixed: pacing, limits, weights, pins and parking are suspended. Workers of release 0.6.0: %s.",
-			cmp.Or(joinWords(old, "and"), "none any more")))
+			cmp.Or(cli.JoinWords(old, "and"), "none any more")))
 	}
 	// The workers of a bad release all fail in the same way, so one is enough.
 	if i := slices.IndexFunc(s.Workers, func(w partitions.Worker) bool { return w.LastFailure != "" && w.State != "ready" }); i >= 0 {

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -25,7 +26,7 @@ type planFlags struct {
 	removeGroup uint64
 }
 
-func newPlanCommand(g *globals) *cobra.Command {
+func newPlanCommand(g *cli.Globals) *cobra.Command {
 	var f planFlags
 	plan := &cobra.Command{
 		Use:   "plan",
@@ -39,7 +40,7 @@ and with one of --drain, --add-groups and --remove-group.`,
 		Example: `  flotilla plan --what-if --add-nodes 1
   flotilla plan --what-if --drain n3
   flotilla plan --what-if --lose 2 --steps`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}
 	flags := plan.Flags()
 	whatIf := flags.Bool("what-if", false, "required: the other flags describe a change that is only assumed")
@@ -52,13 +53,13 @@ and with one of --drain, --add-groups and --remove-group.`,
 	steps := flags.Bool("steps", false, "also print each step of the planner with its reason")
 	plan.RunE = func(c *cobra.Command, _ []string) error {
 		if !*whatIf {
-			return usagef("missing --what-if; for what the planner is really doing, see flotilla events")
+			return cli.Usagef("missing --what-if; for what the planner is really doing, see flotilla events")
 		}
 		r, err := f.request(c.Context(), g)
 		if err != nil {
 			return err
 		}
-		response, err := admin.Call(c.Context(), &g.cluster, flotillav1.ClusterClient.ChangeCluster, r)
+		response, err := admin.Call(c.Context(), &g.Cluster, flotillav1.ClusterClient.ChangeCluster, r)
 		if err != nil {
 			return err
 		}
@@ -71,25 +72,25 @@ and with one of --drain, --add-groups and --remove-group.`,
 		if !*steps {
 			response.Foresight.Steps = nil
 		}
-		if g.output == "json" {
-			return writeJSON(c.OutOrStdout(), toForesightJSON(response.Foresight))
+		if g.Output == "json" {
+			return cli.WriteJSON(c.OutOrStdout(), cli.ToForesightJSON(response.Foresight))
 		}
 		return printForesight(c.OutOrStdout(), response.Foresight)
 	}
-	g.addOutputFlag(plan)
+	g.AddOutputFlag(plan)
 	return plan
 }
 
 // warnIfZonesAreNeeded warns that assumed nodes without a zone do not suit a cluster with zones.
-func warnIfZonesAreNeeded(c *cobra.Command, g *globals) {
-	m, err := g.cluster.Map(c.Context())
+func warnIfZonesAreNeeded(c *cobra.Command, g *cli.Globals) {
+	m, err := g.Cluster.Map(c.Context())
 	if err == nil && slices.ContainsFunc(m.Nodes, func(n *flotillav1.Node) bool { return n.Zone != "" && n.State != "removed" }) {
 		fmt.Fprintln(c.ErrOrStderr(), "flotilla: warning: the cluster has zones, so new nodes without one may get no replicas: add --zone")
 	}
 }
 
 // request returns the dry run that the flags describe. It resolves node names through the cluster.
-func (f *planFlags) request(ctx context.Context, g *globals) (*flotillav1.ChangeClusterRequest, error) {
+func (f *planFlags) request(ctx context.Context, g *cli.Globals) (*flotillav1.ChangeClusterRequest, error) {
 	changes := min(1, len(f.drain))
 	if f.addGroups > 0 {
 		changes++
@@ -98,10 +99,10 @@ func (f *planFlags) request(ctx context.Context, g *globals) (*flotillav1.Change
 		changes++
 	}
 	if changes > 1 {
-		return nil, usagef("want only one of --drain, --add-groups and --remove-group")
+		return nil, cli.Usagef("want only one of --drain, --add-groups and --remove-group")
 	}
 	if changes == 0 && len(f.lose) == 0 && f.addNodes == 0 {
-		return nil, usagef("--what-if needs a change: --add-nodes, --lose, --drain, --add-groups or --remove-group")
+		return nil, cli.Usagef("--what-if needs a change: --add-nodes, --lose, --drain, --add-groups or --remove-group")
 	}
 	r := &flotillav1.ChangeClusterRequest{DryRun: true}
 	switch {
@@ -110,7 +111,7 @@ func (f *planFlags) request(ctx context.Context, g *globals) (*flotillav1.Change
 	case f.removeGroup > 0:
 		r.Change = &flotillav1.ChangeClusterRequest_RemoveGroup{RemoveGroup: f.removeGroup}
 	case len(f.drain) > 0:
-		m, err := g.cluster.Map(ctx)
+		m, err := g.Cluster.Map(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -125,7 +126,7 @@ func (f *planFlags) request(ctx context.Context, g *globals) (*flotillav1.Change
 		r.Change = drain.Change
 	}
 	for _, name := range f.lose {
-		node, err := g.cluster.Node(ctx, name)
+		node, err := g.Cluster.Node(ctx, name)
 		if err != nil {
 			return nil, err
 		}
@@ -139,67 +140,6 @@ func (f *planFlags) request(ctx context.Context, g *globals) (*flotillav1.Change
 		r.AddNodes = append(r.AddNodes, zone)
 	}
 	return r, nil
-}
-
-// foresightJSON is the result of a dry run: what would move if the change were made.
-type foresightJSON struct {
-	Shards     []shardChangeJSON   `json:"shards"`
-	Replicas   []replicaChangeJSON `json:"replicas"`
-	Leaders    []leaderChangeJSON  `json:"leaders"`
-	WaitingFor []string            `json:"waiting_for"`
-	Steps      []string            `json:"steps"`
-	// CopiedBytes estimates the bytes of all moves and new replicas. Data that several replicas receive counts once
-	// for each.
-	CopiedBytes uint64           `json:"copied_bytes"`
-	Nodes       []nodeChangeJSON `json:"nodes"`
-}
-
-type nodeChangeJSON struct {
-	Node      uint64 `json:"node"`
-	Name      string `json:"name"`
-	Before    uint64 `json:"bytes_before"`
-	After     uint64 `json:"bytes_after"`
-	DiskTotal uint64 `json:"disk_total"` // 0 if unknown
-}
-
-type shardChangeJSON struct {
-	Shard uint64 `json:"shard"`
-	From  uint64 `json:"from"`
-	To    uint64 `json:"to"`
-	Bytes uint64 `json:"bytes"`
-}
-
-type replicaChangeJSON struct {
-	Group  uint64   `json:"group"`
-	Before []uint64 `json:"before"`
-	After  []uint64 `json:"after"`
-	// Bytes is the size of one replica after the change.
-	Bytes uint64 `json:"bytes"`
-}
-
-type leaderChangeJSON struct {
-	Group uint64 `json:"group"`
-	From  uint64 `json:"from"`
-	To    uint64 `json:"to"`
-}
-
-func toForesightJSON(f *flotillav1.Foresight) foresightJSON {
-	identity := func(n uint64) uint64 { return n }
-	return foresightJSON{
-		Shards: report.ConvertAll(f.Shards, func(s *flotillav1.ShardChange) shardChangeJSON {
-			return shardChangeJSON{s.Shard, s.From, s.To, s.Bytes}
-		}),
-		Replicas: report.ConvertAll(f.Replicas, func(r *flotillav1.ReplicaChange) replicaChangeJSON {
-			return replicaChangeJSON{r.Group, report.ConvertAll(r.Before, identity), report.ConvertAll(r.After, identity), r.Bytes}
-		}),
-		Leaders:     report.ConvertAll(f.Leaders, func(l *flotillav1.LeaderChange) leaderChangeJSON { return leaderChangeJSON{l.Group, l.From, l.To} }),
-		WaitingFor:  report.ConvertAll(f.WaitingFor, plainText),
-		Steps:       report.ConvertAll(f.Steps, plainText),
-		CopiedBytes: f.CopiedBytes,
-		Nodes: report.ConvertAll(f.Nodes, func(n *flotillav1.NodeChange) nodeChangeJSON {
-			return nodeChangeJSON{n.NodeId, n.Name, n.BytesBefore, n.BytesAfter, n.DiskTotal}
-		}),
-	}
 }
 
 // printForesight prints what would move.
@@ -224,21 +164,21 @@ func printForesight(out io.Writer, f *flotillav1.Foresight) error {
 	}
 	if len(f.Replicas) > 0 {
 		fmt.Fprintln(out)
-		t := newTable(out, "group", "nodes now", "nodes then")
+		t := cli.NewTable(out, "group", "nodes now", "nodes then")
 		for _, r := range f.Replicas {
-			t.row(r.Group, idsText(r.Before), idsText(r.After))
+			t.Row(r.Group, idsText(r.Before), idsText(r.After))
 		}
-		if err := t.flush(); err != nil {
+		if err := t.Flush(); err != nil {
 			return err
 		}
 	}
 	if len(f.Leaders) > 0 {
 		fmt.Fprintln(out)
-		t := newTable(out, "group", "leader now", "leader then")
+		t := cli.NewTable(out, "group", "leader now", "leader then")
 		for _, l := range f.Leaders {
-			t.row(l.Group, idText(l.From), idText(l.To))
+			t.Row(l.Group, cli.IDText(l.From), cli.IDText(l.To))
 		}
-		if err := t.flush(); err != nil {
+		if err := t.Flush(); err != nil {
 			return err
 		}
 	}
@@ -263,11 +203,11 @@ func printNodeChanges(out io.Writer, f *flotillav1.Foresight) error {
 		return nil
 	}
 	fmt.Fprintf(out, "about %s would be copied\n\n", bytesize.Text(f.CopiedBytes))
-	t := newTable(out, "node", "name", "stores now", "stores then", "disk")
+	t := cli.NewTable(out, "node", "name", "stores now", "stores then", "disk")
 	for _, n := range f.Nodes {
-		t.row(n.NodeId, n.Name, sizeCell(n.BytesBefore), sizeCell(n.BytesAfter), sizeCell(n.DiskTotal))
+		t.Row(n.NodeId, n.Name, sizeCell(n.BytesBefore), sizeCell(n.BytesAfter), sizeCell(n.DiskTotal))
 	}
-	return t.flush()
+	return t.Flush()
 }
 
 func printShardChanges(out io.Writer, shards []*flotillav1.ShardChange) error {
@@ -281,9 +221,9 @@ func printShardChanges(out io.Writer, shards []*flotillav1.ShardChange) error {
 		}
 		shardsByRoute[r] = append(shardsByRoute[r], s.Shard)
 	}
-	t := newTable(out, "from group", "to group", "shards")
+	t := cli.NewTable(out, "from group", "to group", "shards")
 	for _, r := range routes {
-		t.row(r.from, r.to, idsText(shardsByRoute[r]))
+		t.Row(r.from, r.to, idsText(shardsByRoute[r]))
 	}
-	return t.flush()
+	return t.Flush()
 }

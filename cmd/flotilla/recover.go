@@ -12,12 +12,13 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-func newRecoverCommand(g *globals) *cobra.Command {
+func newRecoverCommand(g *cli.Globals) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "recover [GROUP...]",
 		Short: "Force groups that have permanently lost their majority back into service",
@@ -54,18 +55,18 @@ first with "flotilla config recover".`,
 		Example: `  flotilla group recover 3
   flotilla group recover 3 --accept-loss
   flotilla group recover --all`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}
 	from := command.Flags().String("from", "", "continue from the replica on this `NODE` (id or name) instead of the one with the latest log")
 	all := command.Flags().Bool("all", false, "recover all groups that have lost their majority")
 	acceptLoss := command.Flags().Bool("accept-loss", false, "recover the groups, and accept that writes may be lost")
 	command.RunE = func(c *cobra.Command, args []string) error {
-		r := groupRecovery{globals: g, out: c.OutOrStdout(), stderr: c.ErrOrStderr()}
+		r := groupRecovery{Globals: g, out: c.OutOrStdout(), stderr: c.ErrOrStderr()}
 		if err := r.selectGroups(c.Context(), args, *all); err != nil {
 			return err
 		}
 		if *from != "" {
-			node, err := g.cluster.Node(c.Context(), *from)
+			node, err := g.Cluster.Node(c.Context(), *from)
 			if err != nil {
 				return err
 			}
@@ -79,16 +80,16 @@ first with "flotilla config recover".`,
 		if !*acceptLoss {
 			return nothingChanged(recoveries)
 		}
-		g.order.Groups = r.groups
-		g.pursue(goal.Recovered(recoveries))
+		g.Order.Groups = r.groups
+		g.Pursue(goal.Recovered(recoveries))
 		return r.recover(c.Context(), recoveries)
 	}
-	return asOrder(g, command, "the groups have leaders again")
+	return cli.AsOrder(g, command, "the groups have leaders again")
 }
 
 // groupRecovery runs flotilla group recover.
 type groupRecovery struct {
-	*globals
+	*cli.Globals
 	groups []uint64
 	// fromNode is the node to recover from. Zero selects the node with the latest log of each group.
 	fromNode uint64
@@ -100,12 +101,12 @@ type groupRecovery struct {
 func (r *groupRecovery) selectGroups(ctx context.Context, names []string, all bool) error {
 	switch {
 	case all && len(names) > 0:
-		return usagef("want either GROUP or --all")
+		return cli.Usagef("want either GROUP or --all")
 	case !all && len(names) == 0:
-		return usagef("missing GROUP; usage: flotilla group recover [GROUP...], or --all")
+		return cli.Usagef("missing GROUP; usage: flotilla group recover [GROUP...], or --all")
 	}
 	for _, name := range names {
-		group, err := parseNumber("GROUP", name)
+		group, err := cli.ParseNumber("GROUP", name)
 		if err != nil {
 			return err
 		}
@@ -116,7 +117,7 @@ func (r *groupRecovery) selectGroups(ctx context.Context, names []string, all bo
 	if !all {
 		return nil
 	}
-	s, err := r.cluster.Status(ctx, false /* shards */)
+	s, err := r.Cluster.Status(ctx, false /* shards */)
 	if err != nil {
 		return err
 	}
@@ -135,7 +136,7 @@ func (r *groupRecovery) selectGroups(ctx context.Context, names []string, all bo
 // error. With --all, such a group causes only a warning, as long as another group can be recovered.
 func (r *groupRecovery) inspect(ctx context.Context, all bool) (recoveries []*flotillav1.Recovery, err error) {
 	for _, group := range r.groups {
-		recovery, failure := requestRecovery(ctx, r.globals, &flotillav1.RecoverGroup{Group: group, Node: r.fromNode}, true /* dryRun */)
+		recovery, failure := requestRecovery(ctx, r.Globals, &flotillav1.RecoverGroup{Group: group, Node: r.fromNode}, true /* dryRun */)
 		if failure != nil && !all {
 			return nil, failure
 		}
@@ -160,7 +161,7 @@ func (r *groupRecovery) inspect(ctx context.Context, all bool) (recoveries []*fl
 
 // printAdvice names the missing nodes that are only in maintenance. A recovery must also work without a status.
 func (r *groupRecovery) printAdvice(ctx context.Context, recoveries []*flotillav1.Recovery) {
-	s, err := r.cluster.Status(ctx, false /* shards */)
+	s, err := r.Cluster.Status(ctx, false /* shards */)
 	if err != nil {
 		fmt.Fprintln(r.stderr, "flotilla: cannot tell whether a missing node is only in maintenance:", admin.OneLine(err))
 		return
@@ -190,7 +191,7 @@ func (r *groupRecovery) recover(ctx context.Context, recoveries []*flotillav1.Re
 	failed := len(recoveries) < len(r.groups)
 	for _, recovery := range recoveries {
 		group := recovery.GetGroup()
-		_, err := requestRecovery(ctx, r.globals, &flotillav1.RecoverGroup{Group: group, Node: recovery.GetNode()}, false /* dryRun */)
+		_, err := requestRecovery(ctx, r.Globals, &flotillav1.RecoverGroup{Group: group, Node: recovery.GetNode()}, false /* dryRun */)
 		if err != nil && len(r.groups) == 1 {
 			return err
 		}
@@ -202,14 +203,14 @@ func (r *groupRecovery) recover(ctx context.Context, recoveries []*flotillav1.Re
 		fmt.Fprintf(r.out, "group %d is being recovered; flotilla explain group %d shows the progress\n", group, group)
 	}
 	if failed {
-		return errSilent
+		return cli.ErrSilent
 	}
 	return nil
 }
 
-func requestRecovery(ctx context.Context, g *globals, r *flotillav1.RecoverGroup, dryRun bool) (*flotillav1.Recovery, error) {
+func requestRecovery(ctx context.Context, g *cli.Globals, r *flotillav1.RecoverGroup, dryRun bool) (*flotillav1.Recovery, error) {
 	change := &flotillav1.ChangeClusterRequest{DryRun: dryRun, Change: &flotillav1.ChangeClusterRequest_RecoverGroup{RecoverGroup: r}}
-	response, err := admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.ChangeCluster, change)
+	response, err := admin.Call(ctx, &g.Cluster, flotillav1.ClusterClient.ChangeCluster, change)
 	return response.GetRecovery(), err
 }
 
@@ -218,7 +219,7 @@ const lostOwnersWarning = `keys that should end with their owner stay if its rec
 // printRecovery prints which replicas of a group are left and what may be lost.
 func printRecovery(out io.Writer, r *flotillav1.Recovery) error {
 	fmt.Fprintf(out, "remaining replicas of group %d:\n", r.GetGroup())
-	t := newTable(out, "node", "replica", "last entry", "of term", "known committed", "log")
+	t := cli.NewTable(out, "node", "replica", "last entry", "of term", "known committed", "log")
 	var chosen *flotillav1.LocalReplica
 	for _, replica := range r.GetReplicas() {
 		logState := "complete"
@@ -228,9 +229,9 @@ func printRecovery(out io.Writer, r *flotillav1.Recovery) error {
 		if replica.GetNodeId() == r.GetNode() {
 			chosen = replica
 		}
-		t.row(replica.GetNodeId(), replica.GetReplicaId(), replica.GetLastIndex(), replica.GetLastTerm(), replica.GetCommit(), logState)
+		t.Row(replica.GetNodeId(), replica.GetReplicaId(), replica.GetLastIndex(), replica.GetLastTerm(), replica.GetCommit(), logState)
 	}
-	if err := t.flush(); err != nil {
+	if err := t.Flush(); err != nil {
 		return err
 	}
 	var b strings.Builder

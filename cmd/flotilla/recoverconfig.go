@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/node"
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -47,7 +48,7 @@ the mistake before step 5, repeat step 4 with --instead.`,
 		Example: `  flotilla config recover --data-dir /var/lib/flotilla/n1
   flotilla config recover --data-dir /var/lib/flotilla/n1 --accept-loss
   flotilla config recover --data-dir /var/lib/flotilla/n2 --follow OLD/NEW`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}
 	dir := command.Flags().String("data-dir", "", "`DIR` with the data of a stopped node (required)")
 	acceptLoss := command.Flags().Bool("accept-loss", false, "continue the config group from this node, and accept that decisions may be lost")
@@ -62,10 +63,10 @@ the mistake before step 5, repeat step 4 with --instead.`,
 	command.RunE = func(c *cobra.Command, _ []string) error {
 		out := c.OutOrStdout()
 		if *instead && *follow == "" {
-			return usagef("--instead needs --follow")
+			return cli.Usagef("--instead needs --follow")
 		}
 		if *lastEntry != "" && *follow == "" {
-			return usagef("--last-entry needs --follow")
+			return cli.Usagef("--last-entry needs --follow")
 		}
 		if *follow != "" {
 			return followRecovery(out, *dir, *follow, *lastEntry, *instead)
@@ -118,7 +119,7 @@ func followRecovery(out io.Writer, dir, follow, lastEntry string, instead bool) 
 	var term raft.Term
 	var index raft.Index
 	if _, err := fmt.Sscanf(lastEntry+"\n", "%d:%d\n", &term, &index); err != nil && lastEntry != "" {
-		return usagef("--last-entry %q: want TERM:INDEX", lastEntry)
+		return cli.Usagef("--last-entry %q: want TERM:INDEX", lastEntry)
 	}
 	remains, err := node.InspectConfig(dir)
 	if lastEntry != "" {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
@@ -34,7 +35,7 @@ func saveNewerUsers(out io.Writer, dir string, known shardmap.Access, recoveredL
 		return
 	}
 	fmt.Fprintf(out, "When the cluster runs, apply them. If several nodes say so, take the one with the highest entry:\n"+
-		"  flotilla user set --delete-others --file %s\n", shellQuote(path))
+		"  flotilla user set --delete-others --file %s\n", cli.ShellQuote(path))
 	if known.Enforced {
 		fmt.Fprintln(out, "  flotilla access enforce")
 	}

@@ -9,12 +9,13 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/base/shardlist"
 	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 )
 
-func newRemakeShardCommand(g *globals) *cobra.Command {
+func newRemakeShardCommand(g *cli.Globals) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "remake [SHARDS...]",
 		Short: "Recreate lost shards without their keys",
@@ -41,28 +42,28 @@ first. A group that is being removed counts as lost while all its nodes are down
   flotilla shard remake 0-63,100
   flotilla shard remake --group 3
   flotilla shard remake --all --dry-run`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}
 	group := command.Flags().String("group", "", "recreate all lost shards of this `GROUP`")
 	all := command.Flags().Bool("all", false, "recreate all lost shards")
 	dryRun := command.Flags().Bool("dry-run", false, "only check, and list the shards that would be recreated")
-	addYesFlag(command)
+	cli.AddYesFlag(command)
 	command.RunE = func(c *cobra.Command, args []string) error {
 		selection, err := selectLostShards(args, *group, *all)
 		if err != nil {
 			return err
 		}
 		if len(selection.Shards) == 1 && !*dryRun {
-			g.order.Shards = selection.Shards
-			g.pursue(goal.Served(selection.Shards))
+			g.Order.Shards = selection.Shards
+			g.Pursue(goal.Served(selection.Shards))
 			return remakeOneShard(c, g, selection)
 		}
-		plan, err := g.cluster.PlanRemake(c.Context(), selection)
+		plan, err := g.Cluster.PlanRemake(c.Context(), selection)
 		if err != nil {
 			return err
 		}
-		if g.order.Shards = slices.Sorted(slices.Values(slices.Concat(plan.Lost, plan.Pending))); len(g.order.Shards) > 0 {
-			g.pursue(goal.Served(g.order.Shards))
+		if g.Order.Shards = slices.Sorted(slices.Values(slices.Concat(plan.Lost, plan.Pending))); len(g.Order.Shards) > 0 {
+			g.Pursue(goal.Served(g.Order.Shards))
 		}
 		if len(plan.Lost) == 0 || *dryRun {
 			printRemakePlan(c.OutOrStdout(), plan)
@@ -71,21 +72,21 @@ first. A group that is being removed counts as lost while all its nodes are down
 		if err := confirmRemake(c, plan.Lost); err != nil {
 			return err
 		}
-		if err := g.cluster.Remake(c.Context(), plan); err != nil {
+		if err := g.Cluster.Remake(c.Context(), plan); err != nil {
 			return err
 		}
 		printRemade(c.OutOrStdout(), plan)
 		return nil
 	}
-	return asOrder(g, command, "the shards are served again")
+	return cli.AsOrder(g, command, "the shards are served again")
 }
 
 // remakeOneShard gives the order without a check in advance, which earlier releases do not offer.
-func remakeOneShard(c *cobra.Command, g *globals, selection *flotillav1.RemakeShards) error {
+func remakeOneShard(c *cobra.Command, g *cli.Globals, selection *flotillav1.RemakeShards) error {
 	if err := confirmRemake(c, selection.Shards); err != nil {
 		return err
 	}
-	refusal := g.cluster.RemakeShard(c.Context(), selection.Shards[0])
+	refusal := g.Cluster.RemakeShard(c.Context(), selection.Shards[0])
 	if refusal == nil {
 		printRemade(c.OutOrStdout(), &flotillav1.RemakePlan{Lost: selection.Shards})
 		return nil
@@ -93,7 +94,7 @@ func remakeOneShard(c *cobra.Command, g *globals, selection *flotillav1.RemakeSh
 	if refusals.Of(refusal) != refusals.ShardNotLost {
 		return refusal
 	}
-	plan, err := g.cluster.PlanRemake(c.Context(), selection)
+	plan, err := g.Cluster.PlanRemake(c.Context(), selection)
 	if err != nil || len(plan.Remade) == 0 {
 		return refusal
 	}
@@ -103,9 +104,9 @@ func remakeOneShard(c *cobra.Command, g *globals, selection *flotillav1.RemakeSh
 
 func confirmRemake(c *cobra.Command, shards []uint64) error {
 	if len(shards) == 1 {
-		return confirm(c, fmt.Sprintf("Shard %d will be empty. If a node with its keys comes back later, it deletes them.", shards[0]))
+		return cli.Confirm(c, fmt.Sprintf("Shard %d will be empty. If a node with its keys comes back later, it deletes them.", shards[0]))
 	}
-	return confirm(c, shardsText(shards)+" will be empty. If a node with their keys comes back later, it deletes them.")
+	return cli.Confirm(c, shardsText(shards)+" will be empty. If a node with their keys comes back later, it deletes them.")
 }
 
 // selectLostShards parses the arguments and flags of shard remake.
@@ -113,20 +114,20 @@ func selectLostShards(args []string, group string, all bool) (*flotillav1.Remake
 	selection := &flotillav1.RemakeShards{All: all}
 	switch hasList, hasGroup := len(args) > 0, group != ""; {
 	case !hasList && !hasGroup && !all:
-		return nil, usagef("missing SHARDS; usage: flotilla shard remake SHARDS, or --group GROUP, or --all")
+		return nil, cli.Usagef("missing SHARDS; usage: flotilla shard remake SHARDS, or --group GROUP, or --all")
 	case (hasList && hasGroup) || (all && (hasList || hasGroup)):
-		return nil, usagef("want only one of SHARDS, --group and --all")
+		return nil, cli.Usagef("want only one of SHARDS, --group and --all")
 	case hasGroup:
 		var err error
-		selection.Group, err = parseNumber("--group", group)
+		selection.Group, err = cli.ParseNumber("--group", group)
 		if err == nil && selection.Group == 0 {
-			err = usagef("--group 0: want the number of a group")
+			err = cli.Usagef("--group 0: want the number of a group")
 		}
 		return selection, err
 	case hasList:
 		shards, err := shardlist.Parse(strings.Join(args, " "))
 		if err != nil {
-			return nil, usagef("SHARDS %v", err)
+			return nil, cli.Usagef("SHARDS %v", err)
 		}
 		for _, shard := range shards {
 			selection.Shards = append(selection.Shards, uint64(shard))

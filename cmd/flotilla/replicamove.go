@@ -7,12 +7,13 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 )
 
-func newMoveReplicaCommand(g *globals) *cobra.Command {
+func newMoveReplicaCommand(g *cli.Globals) *cobra.Command {
 	move := &cobra.Command{
 		Use:   "move-replica GROUP FROM TO",
 		Short: "Move one replica of a group to another node and pin it there",
@@ -26,7 +27,7 @@ replica on FROM. It may move replicas of other groups instead. The pin ends if
 you run "flotilla group unpin", or if TO is drained or lost.
 "flotilla explain group GROUP" shows it.`,
 		Example: "  flotilla group move-replica 3 n2 n5 --wait",
-		Args:    checkArgs,
+		Args:    cli.CheckArgs,
 	}
 	dryRun := dryRunFlag(move)
 	move.RunE = func(c *cobra.Command, args []string) error {
@@ -42,8 +43,8 @@ you run "flotilla group unpin", or if TO is drained or lost.
 		if err != nil {
 			return err
 		}
-		g.order.Nodes = []uint64{from.Id, to.Id}
-		g.pursue(goal.Replica(group, from.Id, to.Id))
+		g.Order.Nodes = []uint64{from.Id, to.Id}
+		g.Pursue(goal.Replica(group, from.Id, to.Id))
 		change := &flotillav1.ChangeClusterRequest_MoveReplica{MoveReplica: &flotillav1.MoveReplica{Group: group, FromNode: from.Id, ToNode: to.Id}}
 		return changeCluster(c, g, &flotillav1.ChangeClusterRequest{Change: change, DryRun: *dryRun}, func(*flotillav1.ChangeClusterResponse) string {
 			if hasVotingReplica(m, group, to.Id) {
@@ -53,7 +54,7 @@ you run "flotilla group unpin", or if TO is drained or lost.
 			return fmt.Sprintf("a replica of group %d is pinned to node %d (%s) instead of node %d (%s)", group, to.Id, to.Name, from.Id, from.Name)
 		})
 	}
-	return asOrder(g, move, "the replica has moved")
+	return cli.AsOrder(g, move, "the replica has moved")
 }
 
 // hasVotingReplica reports whether a group has a voter on a node.
@@ -61,13 +62,13 @@ func hasVotingReplica(m *flotillav1.ShardMap, group, node uint64) bool {
 	return slices.ContainsFunc(m.Groups, func(g *flotillav1.Group) bool { return g.Id == group && goal.HasVoter(g, node) })
 }
 
-func newUnpinReplicasCommand(g *globals) *cobra.Command {
+func newUnpinReplicasCommand(g *cli.Globals) *cobra.Command {
 	unpin := &cobra.Command{
 		Use:   "unpin GROUP",
 		Short: "Unpin the replicas of a group, so that the planner may move them",
 		Long: `Unpin the replicas that "flotilla group move-replica" has pinned. If one of them
 has not moved yet, its copy ends, and the replica stays where it is.`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}
 	dryRun := dryRunFlag(unpin)
 	unpin.RunE = func(c *cobra.Command, args []string) error {
@@ -75,7 +76,7 @@ has not moved yet, its copy ends, and the replica stays where it is.`,
 		if err != nil {
 			return err
 		}
-		config, err := admin.Call(c.Context(), &g.cluster, flotillav1.ClusterClient.GetConfig, new(flotillav1.GetConfigRequest))
+		config, err := admin.Call(c.Context(), &g.Cluster, flotillav1.ClusterClient.GetConfig, new(flotillav1.GetConfigRequest))
 		if err != nil {
 			return err
 		}
@@ -85,20 +86,20 @@ has not moved yet, its copy ends, and the replica stays where it is.`,
 			return fmt.Sprintf("the replicas of group %d are unpinned: the planner may move them", group)
 		})
 	}
-	return asOrder(g, unpin, "the copy of a replica that had not moved yet has ended")
+	return cli.AsOrder(g, unpin, "the copy of a replica that had not moved yet has ended")
 }
 
 // groupForReplicaOrder parses the group of an order for replicas, and returns the map if the cluster takes such orders.
-func groupForReplicaOrder(c *cobra.Command, g *globals, arg string) (uint64, *flotillav1.ShardMap, error) {
-	group, err := parseNumber("GROUP", arg)
+func groupForReplicaOrder(c *cobra.Command, g *cli.Globals, arg string) (uint64, *flotillav1.ShardMap, error) {
+	group, err := cli.ParseNumber("GROUP", arg)
 	if err != nil {
 		return 0, nil, err
 	}
-	m, err := g.cluster.Map(c.Context())
+	m, err := g.Cluster.Map(c.Context())
 	if err == nil && m.Level < levels.Level6 {
 		err = needsLevel(levels.Level6, "an order for replicas", m)
 	}
-	g.order.Groups = []uint64{group}
+	g.Order.Groups = []uint64{group}
 	return group, m, err
 }
 

@@ -15,6 +15,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
@@ -67,10 +68,10 @@ func (r *restartCheck) attach(o *node.Options, files ...string) {
 
 // check implements node.Options.CheckRestart.
 func (r *restartCheck) check() error {
-	g := new(globals)
+	g := new(cli.Globals)
 	command, load := newStart(g)
 	flags := command.Flags()
-	addTLSFlags(flags, &g.cluster.TLS)
+	cli.AddTLSFlags(flags, &g.Cluster.TLS)
 	for _, f := range r.commandLine {
 		if flags.Lookup(f.Name) == nil {
 			continue
@@ -132,7 +133,7 @@ func (r *restartCheck) checkChanges(nextOptions node.Options, insecure bool) err
 	o.Logger = nextOptions.Logger
 	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
-	return checkExposure(ctx, &o, insecure)
+	return cli.CheckExposure(ctx, &o, insecure)
 }
 
 func isSameFile(a, b string) bool {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/node"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
@@ -39,7 +40,7 @@ func TestRestartCheckReadsTheFilesAgain(t *testing.T) {
 	}
 	write("hunter2.empty", "")
 	configWith := func(old, replacement string) string { return strings.Replace(config, old, replacement, 1) }
-	command, load := newStart(new(globals))
+	command, load := newStart(new(cli.Globals))
 	if err := command.ParseFlags(strings.Fields("--config conf --memory 1GiB --join 127.0.0.1:1,127.0.0.1:2")); err != nil {
 		t.Fatal(err)
 	}

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
-	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
 	"github.com/flotilla-kv/flotilla/node"
 )
@@ -139,18 +138,4 @@ func TestStatusWarnsOfAnOutdatedList(t *testing.T) {
 		c.await("status", "a revocation list in --tls-ca is outdated", true /* wantPresent */)
 		c.mustRun("status --check")
 	})
-}
-
-func TestTheCAFileForRedisMayHaveARevocationList(t *testing.T) {
-	ca, file := tlstest.NewCA(t, "ca"), tlstest.FilesIn(t.TempDir()).CA
-	stolen := ca.Node(t, "127.0.0.1")
-	tlstest.Replace(t, file, slices.Concat(ca.PEM, ca.Revoke(t, stolen.Cert)))
-	server, err := (&redisFlags{ca: file}).withCredentials(remote.Server{TLS: new(tls.Config)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	state := tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{stolen.TLS(t).Leaf}}}
-	if verify := server.TLS.VerifyConnection; verify == nil || verify(state) == nil {
-		t.Error("a revoked server is accepted")
-	}
 }

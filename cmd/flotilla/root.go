@@ -7,46 +7,29 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"strconv"
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 )
 
 // These are the exit codes of the binary.
 const (
 	exitOK = 0
-	// exitFailed comes with one line on stderr that says what failed and what to do, except after errSilent.
+	// exitFailed comes with one line on stderr that says what failed and what to do, except after cli.ErrSilent.
 	exitFailed = 1
 	// exitUsage means that the command line is invalid. See also exitStatus.
 	exitUsage = 2
 )
-
-// usageStatusEnv is the environment variable that replaces the exit status 2 of a usage error with one from 3 to 255.
-// Go also exits with 2 after a panic or a fatal error. A service manager needs to tell the two apart, so that it
-// restarts a crashed node but not a misconfigured one.
-const usageStatusEnv = "FLOTILLA_USAGE_STATUS"
-
-// usageStatus returns the status that usageStatusEnv names, or 0 if it names no valid one.
-func usageStatus() int {
-	status, err := strconv.ParseUint(os.Getenv(usageStatusEnv), 10, 8)
-	if err != nil || status < 3 {
-		return 0
-	}
-	return int(status)
-}
 
 // exitStatus returns the status with which the process ends.
 func exitStatus(code int) int {
 	if code != exitUsage {
 		return code
 	}
-	return cmp.Or(usageStatus(), code)
+	return cmp.Or(cli.UsageStatus(), code)
 }
-
-// errSilent makes the command exit with status 1 and print nothing more.
-var errSilent = errors.New("failed")
 
 // run executes one command line and returns its exit code.
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
@@ -54,7 +37,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 }
 
 func execute(ctx context.Context, root *cobra.Command, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	root.SetArgs(flagsFirst(root, args))
+	root.SetArgs(cli.FlagsFirst(root, args))
 	root.SetIn(stdin)
 	root.SetOut(stdout)
 	root.SetErr(stderr)
@@ -62,28 +45,20 @@ func execute(ctx context.Context, root *cobra.Command, args []string, stdin io.R
 	if err == nil {
 		return exitOK
 	}
-	if errors.Is(err, errSilent) {
+	if errors.Is(err, cli.ErrSilent) {
 		return exitFailed
 	}
-	text, isUsage := cobraUsage(err)
-	if isUsage || errors.As(err, new(usageError)) || errors.As(err, new(admin.FlagError)) {
-		text = cmp.Or(adviseOnCommand(root, args), text)
+	text, isUsage := cli.CobraUsage(err)
+	if isUsage || errors.As(err, new(cli.UsageError)) || errors.As(err, new(admin.FlagError)) {
+		text = cmp.Or(cli.AdviseOnCommand(root, args), text)
 		fmt.Fprintf(stderr, "flotilla: %s (see %s --help)\n", text, command.CommandPath())
 		return exitUsage
 	}
 	if admin.IsDenied(err) {
-		text += " (" + deniedAdvice(root.Flag("tls-cert").Value.String() != "") + ")"
+		text += " (" + cli.DeniedAdvice(root.Flag("tls-cert").Value.String() != "") + ")"
 	}
 	fmt.Fprintf(stderr, "flotilla: %s\n", text)
 	return exitFailed
-}
-
-// globals holds the flags that commands share: those for connecting to the cluster, and --output. It also holds the
-// outcome of an order.
-type globals struct {
-	cluster admin.Client
-	output  string
-	order   orderOutcome
 }
 
 // serverDefault is the default of --server: FLOTILLA_SERVER, or the first node of
@@ -95,9 +70,9 @@ func serverDefault() string {
 	return "127.0.0.1:7000"
 }
 
-func newRootCommand() *cobra.Command { return rootCommandOf(new(globals)) }
+func newRootCommand() *cobra.Command { return rootCommandOf(new(cli.Globals)) }
 
-func rootCommandOf(g *globals) *cobra.Command {
+func rootCommandOf(g *cli.Globals) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "flotilla",
 		Short: "A linearizable, horizontally scalable key-value store",
@@ -107,13 +82,13 @@ hashed into shards, and a Raft group replicates each shard on several nodes.
 To try it, run "flotilla dev": it runs a whole cluster on this machine. For a
 real cluster, run "flotilla start" on each machine and then "flotilla init"
 once.`,
-		Version:       versionLine(),
+		Version:       cli.VersionLine(),
 		SilenceErrors: true,
 		SilenceUsage:  true,
 	}
-	root.PersistentFlags().StringVar(&g.cluster.Server, "server", serverDefault(), "gRPC addresses of nodes, `HOST:PORT[,...]`; the first that responds is used (env FLOTILLA_SERVER)")
-	addTLSFlags(root.PersistentFlags(), &g.cluster.TLS)
-	root.SetFlagErrorFunc(flagError)
+	root.PersistentFlags().StringVar(&g.Cluster.Server, "server", serverDefault(), "gRPC addresses of nodes, `HOST:PORT[,...]`; the first that responds is used (env FLOTILLA_SERVER)")
+	cli.AddTLSFlags(root.PersistentFlags(), &g.Cluster.TLS)
+	root.SetFlagErrorFunc(cli.FlagError)
 	add := func(id, title string, commands ...*cobra.Command) {
 		root.AddGroup(&cobra.Group{ID: id, Title: title})
 		for _, command := range commands {
@@ -132,22 +107,7 @@ once.`,
 	add("rights", "Manage users and their rights:", newUserCommand(g), newAccessCommand(g))
 	add("measure", "Measure and verify:", newBenchCommand(g), newCheckCommand(g), newVerifyCommand(g))
 	root.AddCommand(newVersionCommand(g))
-	useDecimalFlags(root)
+	cli.UseDecimalFlags(root)
 	root.SetVersionTemplate("{{.Version}}\n")
 	return root
-}
-
-// addOutputFlag adds --output to a command that prints a result.
-func (g *globals) addOutputFlag(command *cobra.Command) {
-	command.Flags().StringVarP(&g.output, "output", "o", "table", "output format: `table|json`")
-	prepare := command.PreRunE
-	command.PreRunE = func(c *cobra.Command, args []string) error {
-		if g.output != "table" && g.output != "json" {
-			return usagef("-o %q: want table or json", g.output)
-		}
-		if prepare == nil {
-			return nil
-		}
-		return prepare(c, args)
-	}
 }

@@ -6,12 +6,13 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-func newScaleCommand(g *globals) *cobra.Command {
+func newScaleCommand(g *cli.Globals) *cobra.Command {
 	scale := &cobra.Command{
 		Use:   "scale NAME COUNT",
 		Short: "Move all data to the first COUNT of the numbered nodes",
@@ -31,18 +32,18 @@ again, also with another COUNT.
 Nodes that you add need no such step: start them with --join.`,
 		Example: `  flotilla node scale flotilla 3
   flotilla node scale flotilla 3 --finish`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}
 	finish := scale.Flags().Bool("finish", false, "remove the other nodes after they have stopped")
 	service := scale.Flags().String("service", "", "`HOST` name of the pods' headless service. If no node responds, the command succeeds if DNS shows no pod to remove")
-	addYesFlag(scale)
+	cli.AddYesFlag(scale)
 	scale.RunE = func(c *cobra.Command, args []string) error {
-		count, err := parseNumber("COUNT", args[1])
+		count, err := cli.ParseNumber("COUNT", args[1])
 		if err != nil {
 			return err
 		}
 		if count == 0 {
-			return usagef("COUNT 0: want at least 1")
+			return cli.Usagef("COUNT 0: want at least 1")
 		}
 		emptied := func(node uint64) goal.Goal {
 			if *finish {
@@ -51,24 +52,26 @@ Nodes that you add need no such step: start them with --join.`,
 			return goal.Drained(node)
 		}
 		s := admin.Scaler{
-			Cluster:   &g.cluster,
+			Cluster:   &g.Cluster,
 			Name:      args[0],
 			KeepCount: count,
 			Out:       c.OutOrStdout(),
 			Stderr:    c.ErrOrStderr(),
-			Confirm:   func(o report.Order) error { return confirmIfRisky(c, g, o) },
-			WaitEmpty: func(ctx context.Context, node uint64) error { return awaitGoal(ctx, g, emptied(node), c.ErrOrStderr()) },
+			Confirm:   func(o report.Order) error { return cli.ConfirmIfRisky(c, g, o) },
+			WaitEmpty: func(ctx context.Context, node uint64) error {
+				return cli.AwaitGoal(ctx, g, emptied(node), c.ErrOrStderr())
+			},
 		}
 		if *finish {
 			return s.Finish(c.Context())
 		}
 		if *service != "" {
-			if _, err := g.cluster.Map(c.Context()); err != nil && s.KeepsAllPods(c.Context(), *service) {
+			if _, err := g.Cluster.Map(c.Context()); err != nil && s.KeepsAllPods(c.Context(), *service) {
 				fmt.Fprintf(s.Out, "no pod is to be removed; the cluster does not answer: %s\n", admin.OneLine(err))
 				return nil
 			}
 		}
 		return s.Prepare(c.Context())
 	}
-	return asOrder(g, scale, alwaysWaits)
+	return cli.AsOrder(g, scale, cli.AlwaysWaits)
 }

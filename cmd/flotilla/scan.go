@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -22,8 +23,8 @@ type scanCommand struct {
 	stderr                    io.Writer
 }
 
-func newScanCommand(g *globals) *cobra.Command {
-	s := &scanCommand{dataFlags: dataFlags{globals: g}}
+func newScanCommand(g *cli.Globals) *cobra.Command {
+	s := &scanCommand{dataFlags: dataFlags{Globals: g}}
 	command := s.add(&cobra.Command{
 		Use:   "scan [PREFIX]",
 		Short: "List keys and values in key order",
@@ -43,7 +44,7 @@ works in both directions. --reverse needs feature level 6.`,
   flotilla scan orders/ --reverse --limit 20
   flotilla scan orders/ --reverse --limit 20 --after orders/4711
   flotilla scan --start a --end c --keys-only`,
-		Args:    checkArgs,
+		Args:    cli.CheckArgs,
 		PreRunE: s.prepare,
 	}, s.run)
 	command.Flags().StringVar(&s.prefix, "prefix", "", "list only keys that start with this text; the same as PREFIX")
@@ -53,29 +54,29 @@ works in both directions. --reverse needs feature level 6.`,
 	command.Flags().BoolVar(&s.reverse, "reverse", false, "list the highest key first")
 	command.Flags().IntVar(&s.limit, "limit", 0, "list at most this many keys (0 means all)")
 	command.Flags().BoolVar(&s.keysOnly, "keys-only", false, "print only the keys")
-	g.addOutputFlag(command)
+	g.AddOutputFlag(command)
 	return command
 }
 
 func (s *scanCommand) prepare(c *cobra.Command, args []string) error {
 	s.stderr = c.ErrOrStderr()
 	if len(args) > 0 && c.Flags().Changed("prefix") {
-		return usagef("PREFIX and --prefix cannot be used together")
+		return cli.Usagef("PREFIX and --prefix cannot be used together")
 	}
 	if len(args) > 0 {
 		s.prefix = args[0]
 	}
-	if s.keys == keysPlain && isListedForm(s.after) {
-		return usagef("--after %s looks like a quoted key of a list: add --keys quoted", s.after)
+	if s.keys == cli.KeysPlain && isListedForm(s.after) {
+		return cli.Usagef("--after %s looks like a quoted key of a list: add --keys quoted", s.after)
 	}
-	if err := s.keys.decodeAll(&s.prefix, &s.start, &s.end, &s.after); err != nil {
+	if err := s.keys.DecodeAll(&s.prefix, &s.start, &s.end, &s.after); err != nil {
 		return err
 	}
 	switch {
 	case s.reverse && s.end != "" && s.start > s.end:
-		return usagef("--start is above --end: --start is the lower bound even with --reverse")
+		return cli.Usagef("--start is above --end: --start is the lower bound even with --reverse")
 	case s.after != "" && !strings.HasPrefix(s.after, s.prefix):
-		return usagef("--after %s: want a whole key, which begins with %s", report.PrintableKey(s.after), report.PrintableKey(s.prefix))
+		return cli.Usagef("--after %s: want a whole key, which begins with %s", report.PrintableKey(s.after), report.PrintableKey(s.prefix))
 	case s.limit < 0:
 		fmt.Fprintf(s.stderr, "flotilla: warning: --limit %d is negative, so all keys are listed\n", s.limit)
 	}
@@ -91,7 +92,7 @@ func isListedForm(arg string) bool {
 func (s *scanCommand) run(ctx context.Context, c *client.Client, out io.Writer, _ []string) error {
 	printLine := printItem
 	switch {
-	case s.output == "json":
+	case s.Output == "json":
 		printLine = printItemJSON
 	case s.keysOnly:
 		printLine = printKey
@@ -102,7 +103,7 @@ func (s *scanCommand) run(ctx context.Context, c *client.Client, out io.Writer, 
 			return err
 		}
 		if count > 0 && count == s.limit {
-			fmt.Fprintf(s.stderr, "More keys follow. To list them, add %s\n", s.keys.flagFor("--after", lastKey))
+			fmt.Fprintf(s.stderr, "More keys follow. To list them, add %s\n", s.keys.FlagFor("--after", lastKey))
 			return nil
 		}
 		if err := printLine(out, item); err != nil {
@@ -119,7 +120,7 @@ func (s *scanCommand) run(ctx context.Context, c *client.Client, out io.Writer, 
 
 func (s *scanCommand) options() []client.ScanOption {
 	limit := s.limit
-	if limit > 0 && isTerminal(s.stderr) {
+	if limit > 0 && cli.IsTerminal(s.stderr) {
 		limit++ // The further key tells whether there is another page.
 	}
 	options := []client.ScanOption{client.Prefix(s.prefix), client.Range(s.start, s.end), client.After(s.after), client.Limit(limit)}
@@ -148,7 +149,7 @@ func (s *scanCommand) whyEmpty() string {
 }
 
 func printItem(out io.Writer, item client.Item) error {
-	_, err := fmt.Fprintf(out, "%s\t%s\n", report.PrintableKey(item.Key), shownValue(item.Value))
+	_, err := fmt.Fprintf(out, "%s\t%s\n", report.PrintableKey(item.Key), cli.ShownValue(item.Value))
 	return err
 }
 
@@ -158,5 +159,5 @@ func printKey(out io.Writer, item client.Item) error {
 }
 
 func printItemJSON(out io.Writer, item client.Item) error {
-	return writeJSONLine(out, toItemJSON(item))
+	return cli.WriteJSONLine(out, toItemJSON(item))
 }

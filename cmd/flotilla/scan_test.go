@@ -54,22 +54,6 @@ func TestTheJSONOfAnItemNamesAnyTypeButString(t *testing.T) {
 	}
 }
 
-func TestTheHintForTheNextPageKeepsTheKey(t *testing.T) {
-	for _, x := range []struct {
-		syntax    keySyntax
-		key, want string
-	}{
-		{keysPlain, "a b", `--after 'a b'`},
-		{keysPlain, "a\x00", `--keys quoted --after '"a\x00"'`},
-		{keysQuoted, "a\x00", `--after '"a\x00"'`},
-		{keysBase64, "a\x00", `--after YQA=`},
-	} {
-		if got := x.syntax.flagFor("--after", x.key); got != x.want {
-			t.Errorf("%q with --keys %s: got %s, want %s", x.key, x.syntax, got, x.want)
-		}
-	}
-}
-
 func TestDelOfAPrefixInAScript(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Adjust = func(i int, o *node.Options) { o.EtcdListen = c.Etcd(i) }

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
@@ -18,11 +19,11 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/verify"
 )
 
-func newSettingsCommand(g *globals) *cobra.Command {
-	get := func(ctx context.Context, g *globals, _ []string) (*flotillav1.ClusterSettings, error) {
-		return admin.CallSettings(ctx, &g.cluster, flotillav1.SettingsClient.GetSettings, new(flotillav1.GetSettingsRequest))
+func newSettingsCommand(g *cli.Globals) *cobra.Command {
+	get := func(ctx context.Context, g *cli.Globals, _ []string) (*flotillav1.ClusterSettings, error) {
+		return admin.CallSettings(ctx, &g.Cluster, flotillav1.SettingsClient.GetSettings, new(flotillav1.GetSettingsRequest))
 	}
-	command := withOutput(g, &cobra.Command{
+	command := cli.WithOutput(g, &cobra.Command{
 		Use:   "settings",
 		Short: "Show the settings of the cluster, or change one",
 		Long: `Show the settings of the cluster. "flotilla settings set" changes one while the
@@ -34,7 +35,7 @@ cluster serves.`,
 	return command
 }
 
-func newSetCommand(g *globals) *cobra.Command {
+func newSetCommand(g *cli.Globals) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "set NAME VALUE",
 		Short: "Change a setting of the cluster",
@@ -69,7 +70,7 @@ and does not wait for the copies that follow from it, unless you use --wait.
                  of Redis, such as KEA, or none. CONFIG SET changes it too.`,
 		Example: `  flotilla settings set groups auto
   flotilla settings set copy-rate 50MiB`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			r := &flotillav1.SetSettingRequest{Name: textfile.ToUTF8(args[0]), Value: textfile.ToUTF8(args[1])}
 			if _, err := strconv.Atoi(r.Value); err == nil && r.Name == "groups" {
@@ -78,47 +79,47 @@ and does not wait for the copies that follow from it, unless you use --wait.
 			if err := confirmSetting(c, g, r); err != nil {
 				return err
 			}
-			settings, err := admin.CallSettings(c.Context(), &g.cluster, flotillav1.SettingsClient.SetSetting, r)
+			settings, err := admin.CallSettings(c.Context(), &g.Cluster, flotillav1.SettingsClient.SetSetting, r)
 			if err != nil && oldtext.LacksVerifyEvery(err.Error()) {
 				return verify.ErrTooOld // The node runs release 0.4.0.
 			}
 			if err != nil {
 				return err
 			}
-			fmt.Fprintf(c.OutOrStdout(), "%s is %s\n", r.Name, plainText(toSettingsJSON(settings)[r.Name]))
+			fmt.Fprintf(c.OutOrStdout(), "%s is %s\n", r.Name, cli.PlainText(toSettingsJSON(settings)[r.Name]))
 			pursueSetting(g, r.Name, toSettingsJSON(settings)[r.Name])
 			return nil
 		},
 	}
-	addYesFlag(command)
-	return asOrder(g, command, "replicas, leaders and groups follow the setting")
+	cli.AddYesFlag(command)
+	return cli.AsOrder(g, command, "replicas, leaders and groups follow the setting")
 }
 
 // pursueSetting makes --wait wait for the work that follows from the new value of a setting.
-func pursueSetting(g *globals, name, value string) {
+func pursueSetting(g *cli.Globals, name, value string) {
 	switch {
 	case name == "replicas":
 		replicas, _ := strconv.Atoi(value)
-		g.pursue(goal.Replicas(replicas))
+		g.Pursue(goal.Replicas(replicas))
 	case name == "leader-zone" && value != "any":
-		g.pursue(goal.LeaderZone(value))
+		g.Pursue(goal.LeaderZone(value))
 	case name == "leader-zone", name == "groups" && value == "auto", name == "balancing" && value == "on":
-		g.pursue(goal.Balanced(name, value))
+		g.Pursue(goal.Balanced(name, value))
 	}
 }
 
 // confirmSetting asks for confirmation if a setting reduces the number of replicas.
-func confirmSetting(c *cobra.Command, g *globals, r *flotillav1.SetSettingRequest) error {
+func confirmSetting(c *cobra.Command, g *cli.Globals, r *flotillav1.SetSettingRequest) error {
 	replicas, _ := strconv.Atoi(strings.TrimSpace(r.Value))
 	if r.Name != "replicas" || replicas%2 != 1 { // The cluster refuses other values.
 		return nil
 	}
 	order := report.Order{Replicas: replicas}
 	if replicas > 1 {
-		return confirmIfRisky(c, g, order)
+		return cli.ConfirmIfRisky(c, g, order)
 	}
-	warnIfRisky(c, g, order)
-	return confirm(c, "The cluster will keep only one copy of each key. If any disk fails, its keys are lost.")
+	cli.WarnIfRisky(c, g, order)
+	return cli.Confirm(c, "The cluster will keep only one copy of each key. If any disk fails, its keys are lost.")
 }
 
 // toSettingsJSON maps each setting to its value, in the format that "flotilla settings set" accepts.
@@ -131,9 +132,9 @@ func toSettingsJSON(settings *flotillav1.ClusterSettings) map[string]string {
 }
 
 func printSettings(out io.Writer, settings *flotillav1.ClusterSettings) error {
-	t := newTable(out, "name", "value", "meaning")
+	t := cli.NewTable(out, "name", "value", "meaning")
 	for _, s := range settings.Settings {
-		t.row(s.Name, s.Value, s.Meaning)
+		t.Row(s.Name, s.Value, s.Meaning)
 	}
-	return t.flush()
+	return t.Flush()
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/shardlist"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
@@ -20,7 +21,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-func newShardMoveCommand(g *globals) *cobra.Command {
+func newShardMoveCommand(g *cli.Globals) *cobra.Command {
 	move := &cobra.Command{
 		Use:   "move [SHARDS] [GROUP]",
 		Short: "Move shards to other groups and pin them there",
@@ -41,7 +42,7 @@ you run "flotilla shard unpin", move the shard again, or remove the group.`,
 		Example: `  flotilla shard move 7 3
   flotilla shard move 0-63,100 5 --wait
   flotilla shard move --file plan.csv --dry-run`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}
 	dryRun := dryRunFlag(move)
 	file := move.Flags().String("file", "", "read the shards and their groups from this `PLAN` (- for the standard input)")
@@ -50,31 +51,31 @@ you run "flotilla shard unpin", move the shard again, or remove the group.`,
 		if err != nil {
 			return err
 		}
-		g.pursue(goal.Shards(plan))
+		g.Pursue(goal.Shards(plan))
 		return orderShards(c, g, plan, *dryRun, func(m *flotillav1.ShardMap, r *flotillav1.ChangeClusterResponse) string {
 			return describeMoves(plan, m, r)
 		})
 	}
-	return asOrder(g, move, "the shards are in their groups, and verified")
+	return cli.AsOrder(g, move, "the shards are in their groups, and verified")
 }
 
 // selectMoves parses the arguments and the file of shard move.
 func selectMoves(c *cobra.Command, args []string, file string) (planfile.Plan, error) {
 	switch {
 	case file != "" && len(args) > 0:
-		return nil, usagef("want either SHARDS and GROUP, or --file")
+		return nil, cli.Usagef("want either SHARDS and GROUP, or --file")
 	case file != "":
 		return readPlan(c.InOrStdin(), c.ErrOrStderr(), file)
 	case len(args) < 2:
-		return nil, usagef("missing %s; usage: flotilla shard move SHARDS GROUP, or --file PLAN", joinWords([]string{"SHARDS", "GROUP"}[len(args):], "and"))
+		return nil, cli.Usagef("missing %s; usage: flotilla shard move SHARDS GROUP, or --file PLAN", cli.JoinWords([]string{"SHARDS", "GROUP"}[len(args):], "and"))
 	}
 	plan, err := parseShardList(args[0])
 	if err != nil {
 		return nil, err
 	}
-	group, err := parseNumber("GROUP", args[1])
+	group, err := cli.ParseNumber("GROUP", args[1])
 	if err == nil && group == 0 {
-		err = usagef("GROUP 0 does not exist; to let the planner place the shard, use flotilla shard unpin")
+		err = cli.Usagef("GROUP 0 does not exist; to let the planner place the shard, use flotilla shard unpin")
 	}
 	for shard := range plan {
 		plan[shard] = group
@@ -89,7 +90,7 @@ func parseShardList(text string) (planfile.Plan, error) {
 	}
 	shards, err := shardlist.Parse(text)
 	if err != nil {
-		return nil, usagef("SHARDS %v", err)
+		return nil, cli.Usagef("SHARDS %v", err)
 	}
 	plan := make(planfile.Plan, len(shards))
 	for _, shard := range shards {
@@ -120,14 +121,14 @@ func readPlan(stdin io.Reader, stderr io.Writer, file string) (plan planfile.Pla
 }
 
 // orderShards sends a plan as one order. The function describe gets the map from before the order.
-func orderShards(c *cobra.Command, g *globals, plan planfile.Plan, dryRun bool,
+func orderShards(c *cobra.Command, g *cli.Globals, plan planfile.Plan, dryRun bool,
 	describe func(*flotillav1.ShardMap, *flotillav1.ChangeClusterResponse) string) error {
-	m, err := g.cluster.Map(c.Context())
+	m, err := g.Cluster.Map(c.Context())
 	if err != nil {
 		return err
 	}
-	g.order.Shards = slices.Sorted(maps.Keys(plan))
-	moves := report.ConvertAll(g.order.Shards, func(shard uint64) *flotillav1.MoveShardRequest {
+	g.Order.Shards = slices.Sorted(maps.Keys(plan))
+	moves := report.ConvertAll(g.Order.Shards, func(shard uint64) *flotillav1.MoveShardRequest {
 		return &flotillav1.MoveShardRequest{Shard: shard, ToGroup: plan[shard]}
 	})
 	r := &flotillav1.ChangeClusterRequest{DryRun: dryRun}
@@ -139,9 +140,9 @@ func orderShards(c *cobra.Command, g *globals, plan planfile.Plan, dryRun bool,
 	case dryRun:
 		r.Change = &flotillav1.ChangeClusterRequest_MoveShard{MoveShard: moves[0]}
 	default:
-		moved, err := g.cluster.MoveShard(c.Context(), moves[0])
+		moved, err := g.Cluster.MoveShard(c.Context(), moves[0])
 		if err == nil {
-			g.order.Config, g.order.Move = moved.ConfigNum, moved.MoveId
+			g.Order.Config, g.Order.Move = moved.ConfigNum, moved.MoveId
 			fmt.Fprintln(c.OutOrStdout(), describe(m, &flotillav1.ChangeClusterResponse{ConfigNum: moved.ConfigNum, MoveId: moved.MoveId}))
 		}
 		return err
@@ -177,14 +178,14 @@ func describeMoves(plan planfile.Plan, m *flotillav1.ShardMap, r *flotillav1.Cha
 		report.CountWithNoun(len(plan), "shard"), len(moving), len(inPlace), r.ConfigNum)
 }
 
-func newUnpinCommand(g *globals) *cobra.Command {
+func newUnpinCommand(g *cli.Globals) *cobra.Command {
 	unpin := &cobra.Command{
 		Use:   "unpin SHARDS",
 		Short: "Unpin shards, so that the planner may move them",
 		Long: `Unpin shards that "flotilla shard move" has pinned to a group. SHARDS is a shard,
 or a list such as 0-63,100. They stay where they are until the planner has a
 reason to move them. "flotilla shard list" shows the pins.`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}
 	dryRun := dryRunFlag(unpin)
 	unpin.RunE = func(c *cobra.Command, args []string) error {
@@ -194,12 +195,12 @@ reason to move them. "flotilla shard list" shows the pins.`,
 		}
 		return orderShards(c, g, plan, *dryRun, func(*flotillav1.ShardMap, *flotillav1.ChangeClusterResponse) string {
 			if len(plan) == 1 {
-				return shardsText(g.order.Shards) + " is unpinned: the planner may move it"
+				return shardsText(g.Order.Shards) + " is unpinned: the planner may move it"
 			}
-			return shardsText(g.order.Shards) + " are unpinned: the planner may move them"
+			return shardsText(g.Order.Shards) + " are unpinned: the planner may move them"
 		})
 	}
-	return asOrder(g, unpin, alwaysWaits)
+	return cli.AsOrder(g, unpin, cli.AlwaysWaits)
 }
 
 // shardList is what flotilla shard list shows.
@@ -209,8 +210,8 @@ type shardList struct {
 	config *flotillav1.Config
 }
 
-func newShardListCommand(g *globals) *cobra.Command {
-	return withOutput(g, &cobra.Command{
+func newShardListCommand(g *cli.Globals) *cobra.Command {
+	return cli.WithOutput(g, &cobra.Command{
 		Use:   "list",
 		Short: "List the shards with their group, approximate size and pin",
 		Long: `List the shards. PINNED is the group to which "flotilla shard move" has pinned a
@@ -219,13 +220,13 @@ cannot be read.`,
 	}, getShardList, shardList.toJSON, printShards)
 }
 
-func getShardList(ctx context.Context, g *globals, _ []string) (shardList, error) {
-	s, err := g.cluster.Status(ctx, true /* shards */)
+func getShardList(ctx context.Context, g *cli.Globals, _ []string) (shardList, error) {
+	s, err := g.Cluster.Status(ctx, true /* shards */)
 	list := shardList{shards: s.GetShards()}
 	if trouble, _ := report.ConfigTrouble(s); err != nil || trouble != "" || s.ConfigNum == 0 {
 		return list, err
 	}
-	if config, _ := admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.GetConfig, new(flotillav1.GetConfigRequest)); config.GetPins() != nil {
+	if config, _ := admin.Call(ctx, &g.Cluster, flotillav1.ClusterClient.GetConfig, new(flotillav1.GetConfigRequest)); config.GetPins() != nil {
 		list.config = config
 	}
 	return list, nil
@@ -241,7 +242,7 @@ func (l shardList) pinOf(shard uint64) uint64 {
 
 // listedShardJSON is a shard with its pin.
 type listedShardJSON struct {
-	shardJSON
+	cli.ShardJSON
 	// PinnedTo is a group, 0 if the shard is not pinned, and -1 if that is unknown.
 	PinnedTo int64 `json:"pinned_to"`
 }
@@ -249,20 +250,20 @@ type listedShardJSON struct {
 func (l shardList) toJSON() []listedShardJSON {
 	return report.ConvertAll(l.shards, func(s *flotillav1.ShardStatus) listedShardJSON {
 		if l.config == nil {
-			return listedShardJSON{toShardJSON(s), -1}
+			return listedShardJSON{cli.ToShardJSON(s), -1}
 		}
-		return listedShardJSON{toShardJSON(s), int64(l.pinOf(s.Shard))}
+		return listedShardJSON{cli.ToShardJSON(s), int64(l.pinOf(s.Shard))}
 	})
 }
 
 func printShards(out io.Writer, l shardList) error {
-	t := newTable(out, "shard", "group", "generation", "state", "keys", "bytes", "pinned")
+	t := cli.NewTable(out, "shard", "group", "generation", "state", "keys", "bytes", "pinned")
 	for _, s := range l.shards {
-		pin := idText(l.pinOf(s.Shard))
+		pin := cli.IDText(l.pinOf(s.Shard))
 		if l.config == nil {
 			pin = "?"
 		}
-		t.row(s.Shard, idText(s.Group), s.Generation, s.State, countText(s.Keys), countText(s.Bytes), pin)
+		t.Row(s.Shard, cli.IDText(s.Group), s.Generation, s.State, cli.CountText(s.Keys), cli.CountText(s.Bytes), pin)
 	}
-	return t.flush()
+	return t.Flush()
 }

@@ -11,11 +11,12 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-func newSlowCommand(g *globals) *cobra.Command {
+func newSlowCommand(g *cli.Globals) *cobra.Command {
 	var limit int
 	command := &cobra.Command{
 		Use:   "slow",
@@ -35,12 +36,12 @@ The last columns tell where the time went:
 
 A dash means that it is not known, mostly because it was short. The time that
 a request has waited for its user's --max-rate does not count; see flotilla top.`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if limit < 0 {
-				return usagef("--limit %d: want 0 or more", limit)
+				return cli.Usagef("--limit %d: want 0 or more", limit)
 			}
-			s, err := g.cluster.StatusWith(c.Context(), &flotillav1.GetStatusRequest{Slow: true})
+			s, err := g.Cluster.StatusWith(c.Context(), &flotillav1.GetStatusRequest{Slow: true})
 			if err != nil {
 				return err
 			}
@@ -54,14 +55,14 @@ a request has waited for its user's --max-rate does not count; see flotilla top.
 				slow = slow[max(0, len(slow)-limit):]
 			}
 			requests := report.ConvertAll(slow, toSlowJSON)
-			if g.output == "json" {
-				return writeJSON(c.OutOrStdout(), requests)
+			if g.Output == "json" {
+				return cli.WriteJSON(c.OutOrStdout(), requests)
 			}
 			return printSlow(c.OutOrStdout(), requests)
 		},
 	}
 	command.Flags().IntVar(&limit, "limit", 50, "list at most this many requests, the newest (0 means all that are kept)")
-	g.addOutputFlag(command)
+	g.AddOutputFlag(command)
 	return command
 }
 
@@ -116,7 +117,7 @@ func toSlowJSON(r *flotillav1.SlowRequest) slowJSON {
 }
 
 func printSlow(out io.Writer, requests []slowJSON) error {
-	t := newTable(out, "time", "took", "node", "user", "client", "command", "key", "shard", "group", "queued", "routing", "in group", "in log")
+	t := cli.NewTable(out, "time", "took", "node", "user", "client", "command", "key", "shard", "group", "queued", "routing", "in group", "in log")
 	for i := range requests {
 		s := &requests[i]
 		command := s.Command
@@ -127,10 +128,10 @@ func printSlow(out io.Writer, requests []slowJSON) error {
 		if s.Database != 0 {
 			key += fmt.Sprintf(" in database %d", s.Database)
 		}
-		t.row(s.Time, millisText(s.TookUs), s.Node, cmp.Or(s.User, "-"), cmp.Or(s.ClientName, s.Protocol+" "+s.Client), command, key, countText(s.Shard), idText(s.Group),
+		t.Row(s.Time, millisText(s.TookUs), s.Node, cmp.Or(s.User, "-"), cmp.Or(s.ClientName, s.Protocol+" "+s.Client), command, key, cli.CountText(s.Shard), cli.IDText(s.Group),
 			millisText(s.QueuedUs), millisText(s.RoutingUs), millisText(s.GroupUs), millisText(s.LogUs))
 	}
-	return t.flush()
+	return t.Flush()
 }
 
 // millisText formats microseconds as milliseconds. A negative value means unknown, and is shown as a dash.

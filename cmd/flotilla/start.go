@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/devcluster"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/serve"
 	"github.com/flotilla-kv/flotilla/internal/base/hosts"
@@ -19,7 +20,7 @@ import (
 	"github.com/flotilla-kv/flotilla/node"
 )
 
-func newStartCommand(g *globals) *cobra.Command {
+func newStartCommand(g *cli.Globals) *cobra.Command {
 	command, _ := newStart(g)
 	return command
 }
@@ -68,7 +69,7 @@ key. On a network that you trust, --insecure allows it.`
 
 // starter holds the flags of the start command, and runs the node that they describe.
 type starter struct {
-	g                *globals
+	g                *cli.Globals
 	options          node.Options
 	log              logFlags
 	insecure         bool
@@ -83,7 +84,7 @@ type starter struct {
 
 // newStart returns the start command and the function load, which completes the node's options from the flags and
 // from the files that the flags name.
-func newStart(g *globals) (command *cobra.Command, load func(*slog.Logger) (node.Options, error)) {
+func newStart(g *cli.Globals) (command *cobra.Command, load func(*slog.Logger) (node.Options, error)) {
 	s := &starter{g: g}
 	command = &cobra.Command{
 		Use:   "start",
@@ -91,7 +92,7 @@ func newStart(g *globals) (command *cobra.Command, load func(*slog.Logger) (node
 		Long:  startHelp,
 		Example: `  flotilla start --name n1 --data-dir /var/lib/flotilla/n1 --listen 127.0.0.1:7100 --join 127.0.0.1:7111
   flotilla start --name n2 --data-dir /var/lib/flotilla/n2 --listen 127.0.0.1:7110 --join 127.0.0.1:7101`,
-		Args:    checkArgs,
+		Args:    cli.CheckArgs,
 		PreRunE: s.readConfig, // Cobra checks the required flags after this.
 		RunE:    s.run,
 	}
@@ -156,15 +157,15 @@ func (s *starter) load(logger *slog.Logger) (_ node.Options, err error) {
 		return s.options, err
 	}
 	if err := deriveListenAddrs(&s.options); err != nil {
-		return s.options, newUsageError(err)
+		return s.options, cli.NewUsageError(err)
 	}
 	s.options.Millicores, err = parseCores(s.cores)
 	if err != nil {
 		return s.options, err
 	}
-	s.options.TLS = s.g.cluster.TLS
+	s.options.TLS = s.g.Cluster.TLS
 	if s.options.TLS.Check() != nil {
-		return s.options, newUsageError(s.options.TLS.Check())
+		return s.options, cli.NewUsageError(s.options.TLS.Check())
 	}
 	s.options.GossipKey, err = readKey(s.keyFile)
 	if err != nil {
@@ -180,14 +181,14 @@ func (s *starter) load(logger *slog.Logger) (_ node.Options, err error) {
 		if p.file == "" {
 			continue
 		}
-		secret, err := readPassword(s.options.Logger, p.flag, p.file)
+		secret, err := cli.ReadPassword(s.options.Logger, p.flag, p.file)
 		if err != nil {
 			return s.options, err
 		}
 		*p.exact, *p.typed = secret.Exact, secret.Typed
 	}
 	if s.lifecycle.StopDelay < 0 {
-		return s.options, usagef("--stop-delay %v: want 0 or more", s.lifecycle.StopDelay)
+		return s.options, cli.Usagef("--stop-delay %v: want 0 or more", s.lifecycle.StopDelay)
 	}
 	return s.options, nil
 }
@@ -200,16 +201,16 @@ func (s *starter) run(c *cobra.Command, _ []string) (err error) {
 	}
 	s.options.Logger = logger.With("node", s.options.Name)
 	defer func() {
-		if err != nil && s.log.format == "json" && !errors.As(err, new(usageError)) {
+		if err != nil && s.log.format == "json" && !errors.As(err, new(cli.UsageError)) {
 			s.options.Logger.Error("the node has stopped", "error", admin.OneLine(err)) // Programs that read JSON look only at the log.
-			err = errSilent
+			err = cli.ErrSilent
 		}
 	}()
 	warnOfServerSettings(s.options.Logger, c.Flags())
 	if _, err := s.load(s.options.Logger); err != nil {
 		return err
 	}
-	if err := checkExposure(c.Context(), &s.options, s.insecure); err != nil {
+	if err := cli.CheckExposure(c.Context(), &s.options, s.insecure); err != nil {
 		return err
 	}
 	if err := devcluster.KeepDataDir(s.options.DataDir); err != nil {
@@ -264,31 +265,4 @@ func readKey(file string) ([]byte, error) {
 		return nil, textfile.FlagErrorf("--gossip-key-file", " %s has %d bytes and %s: want 16, 24 or 32 bytes", file, len(secret.Typed), strings.Join(secret.Oddities, " and "))
 	}
 	return nil, textfile.FlagErrorf("--gossip-key-file", " %s has %d bytes: want 16, 24 or 32", file, len(secret.Typed))
-}
-
-// readPassword reads a password file. Clients may send the password as typed or as the file's exact bytes, because
-// some of them read the same file. It logs a warning about content that is easy to overlook, such as a byte-order
-// mark.
-func readPassword(logger *slog.Logger, flag, file string) (textfile.Secret, error) {
-	content, err := textfile.Read(file)
-	if err != nil {
-		return textfile.Secret{}, textfile.FlagErrorf(flag, ": %w", err)
-	}
-	secret := textfile.NewSecret(content)
-	switch {
-	case secret.Exact == "":
-		return secret, textfile.FlagErrorf(flag, " %s is empty", file)
-	case secret.Typed == "": // The file contains only whitespace.
-		secret.Typed = secret.Exact
-	}
-	oddities := strings.Join(secret.Oddities, " and ")
-	switch {
-	case strings.Contains(secret.Typed, "\n"):
-		logger.Warn("all lines of the password file belong to the password: if that is a mistake, leave one line and restart the nodes one by one", "file", file, "the_file", oddities)
-	case secret.Typed != secret.Exact:
-		logger.Warn("clients can give the password as it was typed, or exactly as it is in the file", "file", file, "the_file", oddities)
-	case oddities != "":
-		logger.Warn("all bytes of the password file belong to the password: if that is a mistake, save it as UTF-8 text and restart the nodes one by one", "file", file, "the_file", oddities)
-	}
-	return secret, nil
 }

@@ -11,14 +11,15 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-func newStatusCommand(g *globals) *cobra.Command {
-	command := withOutput(g, &cobra.Command{
+func newStatusCommand(g *cli.Globals) *cobra.Command {
+	command := cli.WithOutput(g, &cobra.Command{
 		Use:   "status",
 		Short: "Show the state of nodes, groups and moves",
 		Long: `Show how many more nodes may fail, the nodes, the groups with their leaders and
@@ -35,7 +36,7 @@ A warning is anything else that does harm, now or later. Copies and moves that
 make progress are neither. See also "flotilla node can-stop".`,
 		Example: `  flotilla status
   flotilla status --check || echo "the cluster needs attention"`,
-	}, getSteadyStatus, toStatusJSON, printStatus)
+	}, cli.GetSteadyStatus, cli.ToStatusJSON, printStatus)
 	addCheckFlag(g, command)
 	return command
 }
@@ -77,14 +78,14 @@ func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 	}
 	if len(s.Moves) > 0 {
 		fmt.Fprintln(out)
-		if err := printMoves(out, s.Moves[:min(len(s.Moves), statusMovesMax)]); err != nil {
+		if err := cli.PrintMoves(out, s.Moves[:min(len(s.Moves), statusMovesMax)]); err != nil {
 			return err
 		}
 		if hidden := len(s.Moves) - statusMovesMax; hidden > 0 {
 			fmt.Fprintf(out, "... and %d more: see flotilla move list\n", hidden)
 		}
 	}
-	if backupTime := lastBackupText(s); backupTime != "" {
+	if backupTime := cli.LastBackupText(s); backupTime != "" {
 		fmt.Fprintf(out, "\nlast backup: %s\n", backupTime)
 	}
 	printVerification(out, s)
@@ -147,16 +148,7 @@ func printVerification(out io.Writer, s *flotillav1.ClusterStatus) {
 	for _, line := range report.RecentFindings(s, time.Now()) {
 		fmt.Fprintf(out, "  %s\n", line)
 	}
-	printLosses(out, report.Losses(s))
-}
-
-// lastBackupText returns when the last complete backup was made, or "".
-func lastBackupText(s *flotillav1.ClusterStatus) string {
-	last := report.LastBackup(s)
-	if last == 0 {
-		return ""
-	}
-	return time.UnixMilli(last).UTC().Format(time.RFC3339)
+	cli.PrintLosses(out, report.Losses(s))
 }
 
 // printNodes prints a table of the nodes. The columns for versions and maintenance are optional, because the table is wide.
@@ -170,37 +162,37 @@ func printNodes(out io.Writer, nodes []*flotillav1.NodeStatus, withDetails bool)
 	if withMaintenance {
 		columns = append(columns, "maintenance-until")
 	}
-	t := newTable(out, columns...)
+	t := cli.NewTable(out, columns...)
 	for _, n := range nodes {
 		zone := cmp.Or(n.Node.GetZone(), "-")
-		cells := []any{n.Node.GetId(), n.Node.GetName(), n.Node.GetState(), zone, n.Node.GetAddr(), n.Node.GetRespAddr(), n.Node.GetHttpAddr(), countText(n.Leaders), countText(n.Replicas)}
+		cells := []any{n.Node.GetId(), n.Node.GetName(), n.Node.GetState(), zone, n.Node.GetAddr(), n.Node.GetRespAddr(), n.Node.GetHttpAddr(), cli.CountText(n.Leaders), cli.CountText(n.Replicas)}
 		if withDetails {
-			cells = append(cells, cmp.Or(n.Version, "-"), idText(uint64(n.Protocol)), idText(uint64(n.Level)))
+			cells = append(cells, cmp.Or(n.Version, "-"), cli.IDText(uint64(n.Protocol)), cli.IDText(uint64(n.Level)))
 		}
 		cells = append(cells, sizeCell(n.StoredBytes), sizeCell(n.LedBytes))
 		if withMaintenance {
 			cells = append(cells, cmp.Or(report.MaintenanceEnd(n), "-"))
 		}
-		t.row(cells...)
+		t.Row(cells...)
 	}
-	return t.flush()
+	return t.Flush()
 }
 
 // sizeCell formats a size without a space, so that scripts can split a table at spaces.
 func sizeCell(bytes uint64) string { return strings.ReplaceAll(bytesize.Text(bytes), " ", "") }
 
 func printGroups(out io.Writer, groups []*flotillav1.GroupStatus) error {
-	t := newTable(out, "group", "leader", "term", "shards", "replicas (node:role, lag)")
+	t := cli.NewTable(out, "group", "leader", "term", "shards", "replicas (node:role, lag)")
 	for _, group := range groups {
 		var replicas []string
 		for _, r := range group.Replicas {
-			cell := fmt.Sprintf("%d:%s,%s", r.NodeId, r.Role, countText(r.MatchLag))
+			cell := fmt.Sprintf("%d:%s,%s", r.NodeId, r.Role, cli.CountText(r.MatchLag))
 			if r.Damaged {
 				cell += ",damaged"
 			}
 			replicas = append(replicas, cell)
 		}
-		t.row(group.Id, idText(group.LeaderNode), countText(group.Term), group.Shards, strings.Join(replicas, " "))
+		t.Row(group.Id, cli.IDText(group.LeaderNode), cli.CountText(group.Term), group.Shards, strings.Join(replicas, " "))
 	}
-	return t.flush()
+	return t.Flush()
 }

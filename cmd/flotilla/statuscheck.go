@@ -8,25 +8,25 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/refusals"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 // addCheckFlag adds --check and --wait to flotilla status.
-func addCheckFlag(g *globals, status *cobra.Command) {
+func addCheckFlag(g *cli.Globals, status *cobra.Command) {
 	check := status.Flags().Bool("check", false, "for scripts: print only problems, and exit with 1 if there are any")
 	wait := status.Flags().Duration("wait", 0, "with --check, wait up to this long until there are no problems")
 	showStatus := status.RunE
 	status.RunE = func(c *cobra.Command, args []string) error {
 		lacksCheck := *wait > 0 && !*check
 		if *wait < 0 || lacksCheck {
-			return usagef("--wait %v: want a positive duration, together with --check", *wait)
+			return cli.Usagef("--wait %v: want a positive duration, together with --check", *wait)
 		}
 		if !*check {
 			return showStatus(c, args)
 		}
 		var result statusCheckJSON
-		err := awaitStatus(c, g, *wait, func(s *flotillav1.ClusterStatus) ([]string, error) {
+		err := cli.AwaitStatus(c, g, *wait, func(s *flotillav1.ClusterStatus) ([]string, error) {
 			h := report.Judge(s, time.Now())
 			result = statusCheckJSON{OK: h.Level != report.Problem, Problems: h.Texts(report.Problem), Warnings: h.Texts(report.Warning), Concerns: h.Concerns}
 			return result.Problems, nil
@@ -34,19 +34,14 @@ func addCheckFlag(g *globals, status *cobra.Command) {
 		if err != nil {
 			return err
 		}
-		if err := printCheck(c.OutOrStdout(), g.output, result); err != nil {
+		if err := printCheck(c.OutOrStdout(), g.Output, result); err != nil {
 			return err
 		}
 		if !result.OK {
-			return errSilent
+			return cli.ErrSilent
 		}
 		return nil
 	}
-}
-
-// isUninitialised reports whether a node said that there is no cluster yet. Only init changes that.
-func isUninitialised(err error) bool {
-	return refusals.Of(err) == refusals.NotInitialised
 }
 
 // statusCheckJSON is the result of status --check. Warnings do not affect OK.
@@ -60,7 +55,7 @@ type statusCheckJSON struct {
 
 func printCheck(out io.Writer, format string, result statusCheckJSON) error {
 	if format == "json" {
-		return writeJSON(out, result)
+		return cli.WriteJSON(out, result)
 	}
 	return printProblems(out, result.Problems, result.Warnings)
 }

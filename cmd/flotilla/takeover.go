@@ -6,12 +6,13 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 )
 
-func newTakeOverCommand(g *globals) *cobra.Command {
+func newTakeOverCommand(g *cli.Globals) *cobra.Command {
 	var (
 		f followFlags
 		o standby.TakeOverOptions
@@ -39,15 +40,15 @@ which takes about as long as a restore. If it is interrupted, run it again.
 Before it opens, the standby gets the primary's users that it lacks, and enforces
 rights if the primary did. If the archive is not encrypted, that needs --users, because
 whoever can write to it could add a user. Such an archive has no passwords.`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) (err error) {
 			switch {
 			case (o.AllowRollback || o.IgnoreArchive) && !o.AcceptLoss:
-				return usagef("--go-back and --ignore-archive need --accept-loss")
+				return cli.Usagef("--go-back and --ignore-archive need --accept-loss")
 			case o.AllowRollback && o.IgnoreArchive:
-				return usagef("--go-back and --ignore-archive cannot be used together")
+				return cli.Usagef("--go-back and --ignore-archive cannot be used together")
 			case users && noUsers:
-				return usagef("--users and --no-users cannot be used together")
+				return cli.Usagef("--users and --no-users cannot be used together")
 			case users:
 				o.Users = repository.InstallUsers
 			case noUsers:
@@ -67,8 +68,8 @@ whoever can write to it could add a user. Such an archive has no passwords.`,
 				}
 				standby.LogRights(result.Rights, follower.Logf)
 				follower.Logf("Start an archive for this cluster: flotilla backup archive %s --every 1s%s",
-					shellQuote(cmp.Or(o.Archive.Name, "LOCATION")),
-					givenFlags(c, "server", "tls-ca", "tls-cert", "tls-key", "key-file"))
+					cli.ShellQuote(cmp.Or(o.Archive.Name, "LOCATION")),
+					cli.GivenFlags(c, "server", "tls-ca", "tls-cert", "tls-key", "key-file"))
 				return nil
 			})
 		},

@@ -1,44 +1,10 @@
 package main
 
 import (
-	"encoding/base64"
 	"encoding/json"
 	"strings"
 	"testing"
-
-	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
-
-// TestKeysInLists checks that lists show different keys differently, without line breaks or terminal codes, and that
-// commands accept a key as a list shows it.
-func TestKeysInLists(t *testing.T) {
-	keys := []string{"plain", "with blank", "größe", "a\xff", "a\xfe", "a\ufffd", "a\nb", `a\nb`, `"a\nb"`, "\x1b[31m", "\u202e", "\x00", `"`, `"a`, "'a'", "'", "`a`", "a\tb"}
-	seen := make(map[string]string)
-	for _, key := range keys {
-		text := report.PrintableKey(key)
-		if other, isDuplicate := seen[text]; isDuplicate {
-			t.Errorf("%q and %q are both shown as %s", key, other, text)
-		}
-		seen[text] = key
-		if strings.ContainsAny(text, "\n\t\x1b\x00\u202e") {
-			t.Errorf("%q is shown as %q, want no control characters", key, text)
-		}
-		if decoded, err := keysQuoted.decode(text); err != nil || decoded != key {
-			t.Errorf("%s is read back as %q (%v), not %q", text, decoded, err, key)
-		}
-		if decoded, err := keysBase64.decode(base64.StdEncoding.EncodeToString([]byte(key))); err != nil || decoded != key {
-			t.Errorf("%q is read back from base64 as %q, %v", key, decoded, err)
-		}
-		if got, rest, hasRest, err := keysQuoted.cut(report.PrintableKey(key) + " = 5"); key != "with blank" && (err != nil || got != key || rest != "= 5" || !hasRest) {
-			t.Errorf("%s: got %q, %q, %v, %v from cut; want the key and the rest", text, got, rest, hasRest, err)
-		}
-	}
-	for _, plain := range []string{"plain", "with blank", "größe", "a\ufffd", "'a'", "`a`", "東京\u3000都", "10\u00a0€", "👨\u200d👩\u200d👧"} {
-		if report.PrintableKey(plain) != plain {
-			t.Errorf("%s is shown as %s, want it unchanged", plain, report.PrintableKey(plain))
-		}
-	}
-}
 
 // TestBinaryKeys checks that commands print and accept keys that are not text.
 func TestBinaryKeys(t *testing.T) {

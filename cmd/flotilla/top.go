@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -35,7 +36,7 @@ type topOptions struct {
 	node      string
 }
 
-func newTopCommand(g *globals) *cobra.Command {
+func newTopCommand(g *cli.Globals) *cobra.Command {
 	var o topOptions
 	command := &cobra.Command{
 		Use:   "top",
@@ -59,17 +60,17 @@ On a terminal the lists are refreshed until Ctrl-C. Otherwise, and with -o json,
 they are printed once.`,
 		Example: `  flotilla top
   flotilla top --node n2 --sort memory`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			switch {
 			case !slices.Contains(top.Orders(), o.sortOrder):
-				return usagef("--sort %q: want cpu, bytes, requests, waiting or memory", o.sortOrder)
+				return cli.Usagef("--sort %q: want cpu, bytes, requests, waiting or memory", o.sortOrder)
 			case o.interval < top.IntervalMin || o.interval > top.IntervalMax:
-				return usagef("--interval %v: want %v to %v", o.interval, top.IntervalMin, top.IntervalMax)
+				return cli.Usagef("--interval %v: want %v to %v", o.interval, top.IntervalMin, top.IntervalMax)
 			case o.limit < 1 || o.limit > top.RowsMax:
-				return usagef("--limit %d: want 1 to %d", o.limit, top.RowsMax)
+				return cli.Usagef("--limit %d: want 1 to %d", o.limit, top.RowsMax)
 			}
-			if !c.Flags().Changed("sort") && g.output != "json" {
+			if !c.Flags().Changed("sort") && g.Output != "json" {
 				o.sortOrder = top.ByCPU // Scripts may rely on the order of the JSON.
 			}
 			return o.run(c.Context(), g, c.OutOrStdout())
@@ -80,16 +81,16 @@ they are printed once.`,
 	flags.DurationVar(&o.interval, "interval", 2*time.Second, "observe the clients for this long")
 	flags.IntVar(&o.limit, "limit", 10, "show up to `N` rows in each list")
 	flags.StringVar(&o.node, "node", "", "observe only this `NODE`")
-	g.addOutputFlag(command)
+	g.AddOutputFlag(command)
 	return command
 }
 
-func (o topOptions) run(ctx context.Context, g *globals, out io.Writer) error {
+func (o topOptions) run(ctx context.Context, g *cli.Globals, out io.Writer) error {
 	clusterID, nodes, err := o.nodes(ctx, g)
 	if err != nil {
 		return err
 	}
-	conns, err := g.cluster.ConnectNodes()
+	conns, err := g.Cluster.ConnectNodes()
 	if err != nil {
 		return err
 	}
@@ -98,32 +99,32 @@ func (o topOptions) run(ctx context.Context, g *globals, out io.Writer) error {
 	for {
 		result, err := o.sample(ctx, conns, nodes)
 		switch {
-		case ctx.Err() != nil && isTerminal(out):
+		case ctx.Err() != nil && cli.IsTerminal(out):
 			return nil
 		case err != nil:
 			return err
-		case g.output == "json":
-			return writeJSON(out, result)
-		case !isTerminal(out):
+		case g.Output == "json":
+			return cli.WriteJSON(out, result)
+		case !cli.IsTerminal(out):
 			return printTop(out, result, o.limit)
 		}
 		var screen bytes.Buffer
 		if err := printTop(&screen, result, o.limit); err != nil {
 			return err
 		}
-		if _, err := fmt.Fprint(out, clearScreen, disableWrap, &screen, enableWrap); err != nil {
+		if _, err := fmt.Fprint(out, clearScreen, cli.DisableWrap, &screen, cli.EnableWrap); err != nil {
 			return err
 		}
 	}
 }
 
 // nodes returns the nodes to observe. Listing all of them needs no quorum.
-func (o topOptions) nodes(ctx context.Context, g *globals) (clusterID string, nodes []*flotillav1.Node, err error) {
-	m, err := admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{AnyHash: true})
+func (o topOptions) nodes(ctx context.Context, g *cli.Globals) (clusterID string, nodes []*flotillav1.Node, err error) {
+	m, err := admin.Call(ctx, &g.Cluster, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{AnyHash: true})
 	if err != nil || o.node == "" {
 		return m.GetClusterId(), m.GetNodes(), err
 	}
-	n, err := g.cluster.Node(ctx, o.node)
+	n, err := g.Cluster.Node(ctx, o.node)
 	return m.ClusterId, []*flotillav1.Node{n}, err
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -16,8 +17,8 @@ import (
 
 // changeCluster sends a change, and prints the text that describe returns for the response. If r.DryRun is set,
 // nothing changes, and it prints what would move.
-func changeCluster(c *cobra.Command, g *globals, r *flotillav1.ChangeClusterRequest, describe func(*flotillav1.ChangeClusterResponse) string) error {
-	response, err := g.cluster.ChangeCluster(c.Context(), r)
+func changeCluster(c *cobra.Command, g *cli.Globals, r *flotillav1.ChangeClusterRequest, describe func(*flotillav1.ChangeClusterResponse) string) error {
+	response, err := g.Cluster.ChangeCluster(c.Context(), r)
 	if err != nil {
 		return err
 	}
@@ -26,11 +27,11 @@ func changeCluster(c *cobra.Command, g *globals, r *flotillav1.ChangeClusterRequ
 			return errors.New("this node's version does not support --dry-run: ask an upgraded node with --server")
 		}
 		response.Foresight.Steps = nil
-		forecast := toForesightJSON(response.Foresight)
-		g.order.Forecast = &forecast
+		forecast := cli.ToForesightJSON(response.Foresight)
+		g.Order.Forecast = &forecast
 		return printForesight(c.OutOrStdout(), response.Foresight)
 	}
-	g.order.Config, g.order.Move = response.ConfigNum, response.MoveId
+	g.Order.Config, g.Order.Move = response.ConfigNum, response.MoveId
 	fmt.Fprintln(c.OutOrStdout(), describe(response))
 	if response.GroupsFixed {
 		fmt.Fprintln(c.ErrOrStderr(), `flotilla: the number of groups is now fixed; "flotilla settings set groups auto" hands it back to the cluster`)
@@ -42,7 +43,7 @@ func dryRunFlag(c *cobra.Command) *bool {
 	return c.Flags().Bool("dry-run", false, "change nothing; only print what would move")
 }
 
-func newAddGroupCommand(g *globals) *cobra.Command {
+func newAddGroupCommand(g *cli.Globals) *cobra.Command {
 	add := &cobra.Command{
 		Use:   "add [N]",
 		Short: "Add groups, which take over their share of the shards",
@@ -56,36 +57,36 @@ A cluster whose setting "groups" is auto adds groups by itself. This command and
 "flotilla group remove" change that setting to fixed.`,
 		Example: `  flotilla group add --dry-run
   flotilla group add 2 --wait`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}
 	dryRun := dryRunFlag(add)
 	add.RunE = func(c *cobra.Command, args []string) error {
 		n := uint64(1)
 		if len(args) == 1 {
 			var err error
-			n, err = parseNumber("N", args[0])
+			n, err = cli.ParseNumber("N", args[0])
 			if err != nil {
 				return err
 			}
 		}
 		if n == 0 || n > 256 {
-			return usagef("N %d: want a number from 1 to 256", n)
+			return cli.Usagef("N %d: want a number from 1 to 256", n)
 		}
-		m, err := g.cluster.Map(c.Context())
+		m, err := g.Cluster.Map(c.Context())
 		if err != nil {
 			return err
 		}
 		r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_AddGroups{AddGroups: uint32(n)}, DryRun: *dryRun, Config: m.ConfigNum}
 		return changeCluster(c, g, r, func(response *flotillav1.ChangeClusterResponse) string {
-			g.order.Groups = response.Groups
-			g.pursue(goal.GroupsFilled(response.Groups))
+			g.Order.Groups = response.Groups
+			g.Pursue(goal.GroupsFilled(response.Groups))
 			return fmt.Sprintf("added %s: %s (config %d); flotilla move list shows the moves", report.CountWithNoun(len(response.Groups), "group"), idsText(response.Groups), response.ConfigNum)
 		})
 	}
-	return asOrder(g, add, "the new groups have their shards")
+	return cli.AsOrder(g, add, "the new groups have their shards")
 }
 
-func newRemoveGroupCommand(g *globals) *cobra.Command {
+func newRemoveGroupCommand(g *cli.Globals) *cobra.Command {
 	remove := &cobra.Command{
 		Use:   "remove GROUP",
 		Short: "Move a group's shards to other groups, then delete the group",
@@ -98,56 +99,56 @@ The command does not wait for the moves, unless you use --wait. Only
 
 If all replicas of the group are lost, its shards cannot move. Then recreate
 them without their keys, with "flotilla shard remake --group GROUP".`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 	}
 	dryRun := dryRunFlag(remove)
 	remove.RunE = func(c *cobra.Command, args []string) error {
-		id, err := parseNumber("GROUP", args[0])
+		id, err := cli.ParseNumber("GROUP", args[0])
 		if err != nil {
 			return err
 		}
 		r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_RemoveGroup{RemoveGroup: id}, DryRun: *dryRun}
-		g.order.Groups = []uint64{id}
-		g.pursue(goal.GroupRemoved(id))
+		g.Order.Groups = []uint64{id}
+		g.Pursue(goal.GroupRemoved(id))
 		return changeCluster(c, g, r, func(response *flotillav1.ChangeClusterResponse) string {
 			return fmt.Sprintf("group %d is being removed (config %d); flotilla move list shows the moves", id, response.ConfigNum)
 		})
 	}
-	return asOrder(g, remove, "the group is deleted")
+	return cli.AsOrder(g, remove, "the group is deleted")
 }
 
-func newTransferCommand(g *globals) *cobra.Command {
-	return asOrder(g, &cobra.Command{
+func newTransferCommand(g *cli.Globals) *cobra.Command {
+	return cli.AsOrder(g, &cobra.Command{
 		Use:   "transfer-leader GROUP NODE",
 		Short: "Make a node the leader of a group",
 		Long: `Make NODE (id or name) the leader of GROUP. The node must have a voting replica
 of the group. The planner keeps the number of leaders on each node even, so it
 may choose another leader later.`,
 		Example: "  flotilla group transfer-leader 3 n2",
-		Args:    checkArgs,
+		Args:    cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
-			group, err := parseNumber("GROUP", args[0])
+			group, err := cli.ParseNumber("GROUP", args[0])
 			if err != nil {
 				return err
 			}
-			node, err := g.cluster.Node(c.Context(), args[1])
+			node, err := g.Cluster.Node(c.Context(), args[1])
 			if err != nil {
 				return err
 			}
-			_, err = admin.Call(c.Context(), &g.cluster, flotillav1.ClusterClient.Execute, &flotillav1.ExecuteRequest{Group: group,
+			_, err = admin.Call(c.Context(), &g.Cluster, flotillav1.ClusterClient.Execute, &flotillav1.ExecuteRequest{Group: group,
 				Operation: &flotillav1.ExecuteRequest_TransferLeader{TransferLeader: &flotillav1.TransferLeader{ToNode: node.GetId()}}})
 			if err != nil {
 				return err
 			}
 			fmt.Fprintf(c.OutOrStdout(), "node %d will lead group %d\n", node.GetId(), group)
-			g.order.Groups, g.order.Nodes = []uint64{group}, []uint64{node.GetId()}
-			g.pursue(goal.Leader(group, node.GetId()))
+			g.Order.Groups, g.Order.Nodes = []uint64{group}, []uint64{node.GetId()}
+			g.Pursue(goal.Leader(group, node.GetId()))
 			return nil
 		},
 	}, "the node leads the group")
 }
 
-func newRemoveNodeCommand(g *globals) *cobra.Command {
+func newRemoveNodeCommand(g *cli.Globals) *cobra.Command {
 	remove := &cobra.Command{
 		Use:   "remove NODE",
 		Short: "Remove a drained or failed node from the cluster for good",
@@ -166,29 +167,29 @@ func newRemoveNodeCommand(g *globals) *cobra.Command {
 A removal cannot be undone. To use the machine again, empty its data directory
 and start it as a new node; it may have the same name.`,
 		Example: "  flotilla node remove n3 --wait",
-		Args:    checkArgs,
+		Args:    cli.CheckArgs,
 	}
 	dryRun := dryRunFlag(remove)
-	addYesFlag(remove)
+	cli.AddYesFlag(remove)
 	acceptLoss := remove.Flags().Bool("accept-loss", false, "remove the node even if it may have the last readable copy of some data")
 	remove.RunE = func(c *cobra.Command, args []string) error {
-		node, err := g.cluster.Node(c.Context(), args[0])
+		node, err := g.Cluster.Node(c.Context(), args[0])
 		if err != nil {
 			return err
 		}
 		r := &flotillav1.ChangeClusterRequest{
 			Change: &flotillav1.ChangeClusterRequest_RemoveNode{RemoveNode: node.GetId()}, DryRun: *dryRun, AcceptLoss: *acceptLoss,
 		}
-		g.order.Nodes = []uint64{node.GetId()}
-		g.pursue(goal.Replaced(node.GetId()))
-		if err := confirmIfRisky(c, g, report.Order{LeavingNodes: g.order.Nodes}); err != nil {
+		g.Order.Nodes = []uint64{node.GetId()}
+		g.Pursue(goal.Replaced(node.GetId()))
+		if err := cli.ConfirmIfRisky(c, g, report.Order{LeavingNodes: g.Order.Nodes}); err != nil {
 			return err
 		}
 		return changeCluster(c, g, r, func(*flotillav1.ChangeClusterResponse) string {
 			return fmt.Sprintf("node %d (%s) is removed", node.GetId(), node.GetName())
 		})
 	}
-	return asOrder(g, remove, "all replicas of the node are on other nodes")
+	return cli.AsOrder(g, remove, "all replicas of the node are on other nodes")
 }
 
 func idsText(ids []uint64) string { return cmp.Or(shardctrler.IDsText(ids), "-") }

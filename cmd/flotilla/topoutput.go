@@ -6,6 +6,7 @@ import (
 	"io"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -55,13 +56,13 @@ type topFigures struct {
 	CostUsPerS        uint64  `json:"cost_us_per_s"`
 }
 
-func newTopTable(out io.Writer, columns ...string) *table {
-	return newTable(out, append(columns, "conns", "requests/s", "in/s", "out/s", "held", "waiting", "waited", "refused", "cpu")...)
+func newTopTable(out io.Writer, columns ...string) *cli.Table {
+	return cli.NewTable(out, append(columns, "conns", "requests/s", "in/s", "out/s", "held", "waiting", "waited", "refused", "cpu")...)
 }
 
 // addRow adds a row in which the figures follow the given cells.
-func (f topFigures) addRow(t *table, cells ...any) {
-	t.row(append(cells, f.Connections, fmt.Sprintf("%.1f", f.RequestsPerS), sizeCell(f.ReceivedBytesPerS), sizeCell(f.SentBytesPerS),
+func (f topFigures) addRow(t *cli.Table, cells ...any) {
+	t.Row(append(cells, f.Connections, fmt.Sprintf("%.1f", f.RequestsPerS), sizeCell(f.ReceivedBytesPerS), sizeCell(f.SentBytesPerS),
 		sizeCell(f.HeldBytes), f.Waiting, time.Duration(f.WaitedMs)*time.Millisecond, f.Refused, costCell(f.CostUsPerS))...)
 }
 
@@ -75,7 +76,7 @@ func printTop(out io.Writer, result topJSON, limit int) error {
 	for _, n := range result.Nodes[:min(limit, len(result.Nodes))] {
 		n.addRow(t, n.Name, sizeCell(uint64(n.MemoryLimitBytes)), sizeCell(uint64(n.MemoryUsedBytes)), sizeCell(uint64(n.MemoryFreeBytes)))
 	}
-	if err := t.flush(); err != nil {
+	if err := t.Flush(); err != nil {
 		return err
 	}
 	if hidden := len(result.Nodes) - limit; hidden > 0 {
@@ -90,7 +91,7 @@ func printTop(out io.Writer, result topJSON, limit int) error {
 	for _, u := range result.Users {
 		u.addRow(t, cmp.Or(u.User, "-"))
 	}
-	if err := t.flush(); err != nil {
+	if err := t.Flush(); err != nil {
 		return err
 	}
 
@@ -103,5 +104,5 @@ func printTop(out io.Writer, result topJSON, limit int) error {
 		}
 		c.addRow(t, cmp.Or(c.Host, "(others)"), c.Port, user, cmp.Or(c.Name, "-"))
 	}
-	return t.flush()
+	return t.Flush()
 }

@@ -11,12 +11,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/client"
-
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-func newTxnCommand(g *globals) *cobra.Command {
-	d := &dataFlags{globals: g}
+func newTxnCommand(g *cli.Globals) *cobra.Command {
+	d := &dataFlags{Globals: g}
 	var conditions, elseOps []string
 	var allOrNothing bool
 	var command *cobra.Command
@@ -46,7 +46,7 @@ VALUE extends to the end of the argument and may contain spaces.`,
 	}, func(ctx context.Context, c *client.Client, out io.Writer, args []string) error {
 		t, err := parseTxn(c, d.keys, conditions, args, elseOps)
 		if err != nil {
-			return newUsageError(err)
+			return cli.NewUsageError(err)
 		}
 		if allOrNothing {
 			t.AllOrNothing()
@@ -83,7 +83,7 @@ VALUE extends to the end of the argument and may contain spaces.`,
 	return command
 }
 
-func parseTxn(c *client.Client, keys keySyntax, conditions, thenOps, elseOps []string) (*client.Txn, error) {
+func parseTxn(c *client.Client, keys cli.KeySyntax, conditions, thenOps, elseOps []string) (*client.Txn, error) {
 	if len(thenOps)+len(elseOps) == 0 {
 		return nil, errors.New("missing OP: want at least one operation")
 	}
@@ -112,8 +112,8 @@ func parseTxn(c *client.Client, keys keySyntax, conditions, thenOps, elseOps []s
 	return t, nil
 }
 
-func parseCondition(keys keySyntax, text string) (client.Compare, error) {
-	key, rest, _, err := keys.cut(text)
+func parseCondition(keys cli.KeySyntax, text string) (client.Compare, error) {
+	key, rest, _, err := keys.Cut(text)
 	if err != nil {
 		return client.Compare{}, err
 	}
@@ -134,9 +134,9 @@ func parseCondition(keys keySyntax, text string) (client.Compare, error) {
 	return client.Compare{}, fmt.Errorf("condition %q: want 'KEY exists', 'KEY absent', 'KEY = VALUE' or 'KEY version N'", text)
 }
 
-func parseOp(keys keySyntax, text string) (client.Op, error) {
+func parseOp(keys cli.KeySyntax, text string) (client.Op, error) {
 	name, rest, _ := strings.Cut(text, " ")
-	key, value, hasValue, err := keys.cut(rest)
+	key, value, hasValue, err := keys.Cut(rest)
 	if err != nil {
 		return client.Op{}, err
 	}
@@ -170,7 +170,7 @@ func resultLine(op string, r client.OpResult) string {
 	case r.Err != nil:
 		return key + " " + r.Err.Error()
 	case name == "get":
-		return key + " = " + shownValue(r.Item.Value)
+		return key + " = " + cli.ShownValue(r.Item.Value)
 	case name == "incr" || name == "append":
 		return key + " " + strconv.FormatInt(r.Number, 10)
 	}

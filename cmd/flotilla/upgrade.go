@@ -11,21 +11,22 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-func newUpgradeCommand(g *globals) *cobra.Command {
-	return newParentCommand("upgrade", "Finish an upgrade to a new release, and show what it waits for",
+func newUpgradeCommand(g *cli.Globals) *cobra.Command {
+	return cli.NewParentCommand("upgrade", "Finish an upgrade to a new release, and show what it waits for",
 		`To upgrade a cluster, restart its nodes one after the other with the new release.
 The cluster keeps serving, and you can go back to the earlier release in the
 same way. When all nodes run the new release and you will not go back, run
 "flotilla upgrade finish". Only then does the cluster use new log and file formats.`,
-		newUpgradeStatusCommand(g), asOrder(g, newUpgradeFinishCommand(g), alwaysWaits))
+		newUpgradeStatusCommand(g), cli.AsOrder(g, newUpgradeFinishCommand(g), cli.AlwaysWaits))
 }
 
-func newUpgradeStatusCommand(g *globals) *cobra.Command {
-	return withOutput(g, &cobra.Command{
+func newUpgradeStatusCommand(g *cli.Globals) *cobra.Command {
+	return cli.WithOutput(g, &cobra.Command{
 		Use:   "status",
 		Short: "Show the versions of all nodes, and what the upgrade waits for",
 		Long: `Show the feature level of the cluster, the level that "flotilla upgrade finish"
@@ -34,12 +35,12 @@ would set, the version of each node, and what has to happen first.
 SUPPORTS is the highest feature level that the node's version supports. PREPARED
 is the level that its files are prepared for: earlier versions refuse to open
 them.`,
-	}, func(ctx context.Context, g *globals, _ []string) (*flotillav1.UpgradeStatus, error) {
-		return g.cluster.UpgradeStatus(ctx)
+	}, func(ctx context.Context, g *cli.Globals, _ []string) (*flotillav1.UpgradeStatus, error) {
+		return g.Cluster.UpgradeStatus(ctx)
 	}, toUpgradeJSON, printUpgrade)
 }
 
-func newUpgradeFinishCommand(g *globals) *cobra.Command {
+func newUpgradeFinishCommand(g *cli.Globals) *cobra.Command {
 	var timeout time.Duration
 	command := &cobra.Command{
 		Use:   "finish",
@@ -55,12 +56,12 @@ cluster.
 The command returns when all groups have the new level, which usually takes less
 than a second. It can be repeated at any time. If there is nothing to finish, it
 says so and succeeds.`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if timeout <= 0 {
-				return usagef("--timeout %v: want more than 0", timeout)
+				return cli.Usagef("--timeout %v: want more than 0", timeout)
 			}
-			before, err := g.cluster.UpgradeStatus(c.Context())
+			before, err := g.Cluster.UpgradeStatus(c.Context())
 			if err != nil {
 				return err
 			}
@@ -68,9 +69,9 @@ says so and succeeds.`,
 				fmt.Fprintf(c.OutOrStdout(), "nothing to finish: the cluster has feature level %d, the highest that its nodes support\n", before.Level)
 				return nil
 			}
-			progressBar := newBar(c.ErrOrStderr())
-			after, err := g.cluster.FinishUpgrade(c.Context(), timeout, progressBar.show)
-			progressBar.clear()
+			progressBar := cli.NewBar(c.ErrOrStderr())
+			after, err := g.Cluster.FinishUpgrade(c.Context(), timeout, progressBar.Show)
+			progressBar.Clear()
 			if err != nil {
 				return err
 			}
@@ -100,11 +101,11 @@ func nextLevel(s *flotillav1.ClusterStatus) uint32 {
 
 func printUpgrade(out io.Writer, s *flotillav1.UpgradeStatus) error {
 	fmt.Fprintf(out, "feature level %d\n\n", s.Level)
-	t := newTable(out, "node", "name", "version", "supports", "prepared")
+	t := cli.NewTable(out, "node", "name", "version", "supports", "prepared")
 	for _, n := range s.Nodes {
-		t.row(n.NodeId, n.Name, cmp.Or(n.Version, "-"), idText(uint64(n.Highest)), idText(uint64(n.Prepared)))
+		t.Row(n.NodeId, n.Name, cmp.Or(n.Version, "-"), cli.IDText(uint64(n.Highest)), cli.IDText(uint64(n.Prepared)))
 	}
-	if err := t.flush(); err != nil {
+	if err := t.Flush(); err != nil {
 		return err
 	}
 	fmt.Fprintln(out)
@@ -151,5 +152,5 @@ func toUpgradeJSON(s *flotillav1.UpgradeStatus) upgradeJSON {
 		Groups: report.ConvertAll(s.Groups, func(g *flotillav1.GroupLevel) groupLevelJSON {
 			return groupLevelJSON{ID: g.Group, Level: g.Level, Problem: g.Problem}
 		}),
-		WaitingFor: report.ConvertAll(s.WaitingFor, plainText)}
+		WaitingFor: report.ConvertAll(s.WaitingFor, cli.PlainText)}
 }

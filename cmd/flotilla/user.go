@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
@@ -17,20 +18,20 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/userfile"
 )
 
-func newUserCommand(g *globals) *cobra.Command {
-	command := newParentCommand("user", "Create, change, list and delete users",
+func newUserCommand(g *cli.Globals) *cobra.Command {
+	command := cli.NewParentCommand("user", "Create, change, list and delete users",
 		`Users have the rules of Redis' ACL SETUSER. The same users apply to Redis
 clients, Go clients, these commands and the web page.
 
 Your own user is the common name of the certificate in --tls-cert. Without TLS
 it is the user default. If you have locked yourself out, use a node's certificate;
 without TLS, use --rescue.`,
-		asOrder(g, newUserSetCommand(g), untilConfirmed), newUserGetCommand(g), newUserListCommand(g),
-		asOrder(g, newUserDeleteCommand(g), untilConfirmed))
-	command.PersistentFlags().BoolVar(&g.cluster.Rescue, "rescue", false, "ignore the rules of the user default, if they lock you out; only without TLS")
+		cli.AsOrder(g, newUserSetCommand(g), untilConfirmed), newUserGetCommand(g), newUserListCommand(g),
+		cli.AsOrder(g, newUserDeleteCommand(g), untilConfirmed))
+	command.PersistentFlags().BoolVar(&g.Cluster.Rescue, "rescue", false, "ignore the rules of the user default, if they lock you out; only without TLS")
 	command.PersistentPreRunE = func(*cobra.Command, []string) error {
-		if g.cluster.Rescue && g.cluster.TLS.Given() {
-			return usagef("--rescue has no effect with TLS: give a node's certificate in --tls-cert and --tls-key instead")
+		if g.Cluster.Rescue && g.Cluster.TLS.Given() {
+			return cli.Usagef("--rescue has no effect with TLS: give a node's certificate in --tls-cert and --tls-key instead")
 		}
 		return nil
 	}
@@ -43,8 +44,8 @@ type userList struct {
 	enforced bool
 }
 
-func getUsers(ctx context.Context, g *globals) (userList, error) {
-	response, err := admin.CallAccess(ctx, &g.cluster, flotillav1.AccessClient.GetUsers, &flotillav1.GetUsersRequest{Limits: true})
+func getUsers(ctx context.Context, g *cli.Globals) (userList, error) {
+	response, err := admin.CallAccess(ctx, &g.Cluster, flotillav1.AccessClient.GetUsers, &flotillav1.GetUsersRequest{Limits: true})
 	return userList{enforced: response.GetEnforced(), all: report.ConvertAll(response.GetUsers(), func(w *flotillav1.User) *access.User {
 		u := access.Parse(w.Name, string(w.Rules))
 		u.Revision = w.Revision
@@ -78,9 +79,9 @@ func toUserJSON(u *access.User) userJSON {
 		MaxRate: access.LimitsOf(u).Rate, MaxConnections: access.LimitsOf(u).Connections}
 }
 
-func newUserGetCommand(g *globals) *cobra.Command {
-	return withOutput(g, &cobra.Command{Use: "get NAME", Short: "Show the rules of a user"},
-		func(ctx context.Context, g *globals, args []string) (*access.User, error) {
+func newUserGetCommand(g *cli.Globals) *cobra.Command {
+	return cli.WithOutput(g, &cobra.Command{Use: "get NAME", Short: "Show the rules of a user"},
+		func(ctx context.Context, g *cli.Globals, args []string) (*access.User, error) {
 			userList, err := getUsers(ctx, g)
 			if err != nil {
 				return nil, err
@@ -89,8 +90,8 @@ func newUserGetCommand(g *globals) *cobra.Command {
 		}, toUserJSON, func(out io.Writer, u *access.User) error { return userfile.Write(out, u) })
 }
 
-func newUserListCommand(g *globals) *cobra.Command {
-	return withOutput(g, &cobra.Command{
+func newUserListCommand(g *cli.Globals) *cobra.Command {
+	return cli.WithOutput(g, &cobra.Command{
 		Use:   "list",
 		Short: "List the users with their rules",
 		Long: `List the users in the format of Redis' ACL LIST. "flotilla user set --file" loads
@@ -100,7 +101,7 @@ follow the other rules, as max-rate=N and max-connections=N.
 The user default is a comment as long as nobody has changed its rights, so that
 loading the list does not count as a change.`,
 		Example: "  flotilla user list > users.new && mv users.new users.acl",
-	}, func(ctx context.Context, g *globals, _ []string) (userList, error) { return getUsers(ctx, g) },
+	}, func(ctx context.Context, g *cli.Globals, _ []string) (userList, error) { return getUsers(ctx, g) },
 		func(us userList) []userJSON { return report.ConvertAll(us.all, toUserJSON) },
 		func(out io.Writer, us userList) error { return userfile.Write(out, us.all...) })
 }
@@ -110,7 +111,7 @@ type deletedJSON struct {
 	UnconfirmedNodes []string `json:"unconfirmed_nodes,omitempty"`
 }
 
-func newUserDeleteCommand(g *globals) *cobra.Command {
+func newUserDeleteCommand(g *cli.Globals) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "delete NAME...",
 		Short: "Delete users, and disconnect their clients",
@@ -119,28 +120,28 @@ not exist; the others are deleted.
 
 Until "flotilla access enforce" has run, a certificate without a user may do
 everything. To lock one out before that, run "flotilla user set NAME off".`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			return deleteUsers(c.Context(), g, c.OutOrStdout(), c.ErrOrStderr(), slices.Compact(slices.Sorted(slices.Values(args))))
 		},
 	}
-	g.addOutputFlag(command)
+	g.AddOutputFlag(command)
 	return command
 }
 
-func deleteUsers(ctx context.Context, g *globals, out, stderr io.Writer, names []string) error {
+func deleteUsers(ctx context.Context, g *cli.Globals, out, stderr io.Writer, names []string) error {
 	response, err := changeAccess(ctx, g, deleteUsersRequest(names))
 	if err != nil {
 		return err
 	}
 	defer warnUnconfirmed(stderr, response.UnconfirmedNodes)
 	deleted := int(response.Deleted)
-	if g.output == "json" {
-		err = writeJSON(out, deletedJSON{deleted, response.UnconfirmedNodes})
+	if g.Output == "json" {
+		err = cli.WriteJSON(out, deletedJSON{deleted, response.UnconfirmedNodes})
 	} else if deleted > 0 {
 		_, err = fmt.Fprintf(out, "deleted %s\n", report.CountWithNoun(deleted, "user"))
 	}
-	if deleted > 0 && g.cluster.TLS.Given() {
+	if deleted > 0 && g.Cluster.TLS.Given() {
 		if userList, err := getUsers(ctx, g); err == nil && !userList.enforced {
 			fmt.Fprintln(stderr, "flotilla: warning: rights are not enforced, so a certificate of a deleted user may now do everything; see flotilla access enforce")
 		}
@@ -149,7 +150,7 @@ func deleteUsers(ctx context.Context, g *globals, out, stderr io.Writer, names [
 	case deleted == len(names):
 		return err
 	case deleted == 0:
-		return fmt.Errorf("there is no user %s: see flotilla user list", joinWords(report.ConvertAll(names, func(name string) string { return fmt.Sprintf("%q", name) }), "or"))
+		return fmt.Errorf("there is no user %s: see flotilla user list", cli.JoinWords(report.ConvertAll(names, func(name string) string { return fmt.Sprintf("%q", name) }), "or"))
 	}
 	return fmt.Errorf("%d of the %d users did not exist", len(names)-deleted, len(names))
 }
@@ -165,13 +166,13 @@ func bytesOf(text string) []byte { return []byte(text) }
 const untilConfirmed = "all nodes have confirmed the change"
 
 // changeAccess changes the users. An error may quote a rule, so its text is escaped.
-func changeAccess(ctx context.Context, g *globals, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
-	response, err := admin.CallAccess(ctx, &g.cluster, flotillav1.AccessClient.ChangeAccess, r)
+func changeAccess(ctx context.Context, g *cli.Globals, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
+	response, err := admin.CallAccess(ctx, &g.Cluster, flotillav1.AccessClient.ChangeAccess, r)
 	if err != nil && !report.IsPrintable(err.Error(), "\n") {
 		err = refusals.WithText(err, strings.Trim(report.Printable(err.Error()), `"`))
 	}
 	if nodes := response.GetUnconfirmedNodes(); len(nodes) > 0 {
-		g.order.await = func(context.Context, io.Writer) error {
+		g.Order.Await = func(context.Context, io.Writer) error {
 			return fmt.Errorf("the change is recorded, but %s did not confirm it", report.CountWithNoun(len(nodes), "node"))
 		}
 	}
@@ -183,6 +184,6 @@ func warnUnconfirmed(stderr io.Writer, nodes []string) {
 	if len(nodes) > 0 {
 		fmt.Fprintf(stderr, "flotilla: warning: no confirmation from %s: a node that runs but cannot reach "+
 			"the config group keeps the old rules; see flotilla access status\n",
-			joinWords(report.ConvertAll(nodes, report.Printable), "and"))
+			cli.JoinWords(report.ConvertAll(nodes, report.Printable), "and"))
 	}
 }

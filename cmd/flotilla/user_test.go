@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 )
 
@@ -21,7 +22,7 @@ func TestRulesMayBeginWithADash(t *testing.T) {
 		"incr a -3":                                         "incr a -3",
 		"help user set":                                     "help user set",
 	} {
-		if got := strings.Join(flagsFirst(newRootCommand(), strings.Fields(line)), " "); got != want {
+		if got := strings.Join(cli.FlagsFirst(newRootCommand(), strings.Fields(line)), " "); got != want {
 			t.Errorf("%s: %s; want %s", line, got, want)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/pflag"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
@@ -26,7 +27,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/userfile"
 )
 
-func newUserSetCommand(g *globals) *cobra.Command {
+func newUserSetCommand(g *cli.Globals) *cobra.Command {
 	s := &userSetter{g: g}
 	command := &cobra.Command{
 		Use:   "set [NAME] [RULE...]",
@@ -64,21 +65,21 @@ nothing is changed.`,
   flotilla user set app -@scripting
   flotilla user set batch --max-rate 5000 --max-connections 50
   flotilla user set --file users.acl`,
-		Annotations: map[string]string{takesDashes: "rules"},
-		Args:        checkArgs,
+		Annotations: map[string]string{cli.TakesDashes: "rules"},
+		Args:        cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			s.out, s.stderr = c.OutOrStdout(), c.ErrOrStderr()
 			switch fromFile := c.Flags().Changed("file"); {
 			case fromFile && len(args) > 0:
-				return usagef("unexpected argument %q: with --file, the names and rules are in the file", args[0])
+				return cli.Usagef("unexpected argument %q: with --file, the names and rules are in the file", args[0])
 			case !fromFile && s.deleteOthers:
-				return usagef("--delete-others needs --file")
+				return cli.Usagef("--delete-others needs --file")
 			case fromFile:
 				return s.load(c.Context(), c.InOrStdin())
 			case len(args) == 0:
-				return usagef("missing NAME; usage: flotilla user set NAME RULE..., or flotilla user set --file FILE")
+				return cli.Usagef("missing NAME; usage: flotilla user set NAME RULE..., or flotilla user set --file FILE")
 			case c.Flags().Changed("password-file") && s.passwordFile == "":
-				return usagef("--password-file is empty: want a file")
+				return cli.Usagef("--password-file is empty: want a file")
 			}
 			limitRules, err := limitRulesOf(c.Flags())
 			if err != nil {
@@ -96,7 +97,7 @@ nothing is changed.`,
 	command.Flags().String(access.MaxConnections, "", "allow `N` connections to each node; 0 means unlimited")
 	command.MarkFlagsMutuallyExclusive("file", access.MaxRate)
 	command.MarkFlagsMutuallyExclusive("file", access.MaxConnections)
-	g.addOutputFlag(command)
+	g.AddOutputFlag(command)
 	return command
 }
 
@@ -106,7 +107,7 @@ func limitRulesOf(flags *pflag.FlagSet) (rules []string, err error) {
 		if flag := flags.Lookup(name); flag.Changed {
 			value, err := access.ParseLimit(flag.Value.String())
 			if err != nil {
-				return nil, usagef("--%s %q: %v", name, flag.Value, err)
+				return nil, cli.Usagef("--%s %q: %v", name, flag.Value, err)
 			}
 			rules = append(rules, access.LimitRule(name, value))
 		}
@@ -128,7 +129,7 @@ func splitRules(args []string) (rules []string) {
 
 // userSetter runs flotilla user set.
 type userSetter struct {
-	g                  *globals
+	g                  *cli.Globals
 	file, passwordFile string
 	generatePassword   bool
 	deleteOthers       bool
@@ -155,7 +156,7 @@ func (s *userSetter) setOne(ctx context.Context, c userfile.Change) error {
 		c.Rules = append(c.Rules, "#"+access.Hash([]byte(p)).String())
 	}
 	if len(c.Rules) == 0 { // The shell may have parsed the rules as a redirection or a comment.
-		return usagef("missing RULE...; usage: flotilla user set NAME RULE...")
+		return cli.Usagef("missing RULE...; usage: flotilla user set NAME RULE...")
 	}
 	if err := s.send(ctx, c, true /* isLast */); err != nil {
 		return err
@@ -179,8 +180,8 @@ func (s *userSetter) passwords() ([]string, error) {
 	case s.passwordFile == "":
 		return nil, nil
 	}
-	// The warnings of readPassword are meant for nodes, so they are discarded.
-	secret, err := readPassword(slog.New(slog.DiscardHandler), "--password-file", s.passwordFile)
+	// The warnings of cli.ReadPassword are meant for nodes, so they are discarded.
+	secret, err := cli.ReadPassword(slog.New(slog.DiscardHandler), "--password-file", s.passwordFile)
 	if err == nil && len(secret.Oddities) > 0 {
 		fmt.Fprintf(s.stderr, "flotilla: warning: %s %s; clients may give all its text, or its exact bytes\n", s.passwordFile, strings.Join(secret.Oddities, " and "))
 	}
@@ -203,7 +204,7 @@ func (s *userSetter) load(ctx context.Context, stdin io.Reader) error {
 	if err := s.checkAgainstCluster(ctx, changes, before); err != nil {
 		return fmt.Errorf("--file %s: %w; nothing was changed", s.file, err)
 	}
-	ownName := s.g.cluster.UserName()
+	ownName := s.g.Cluster.UserName()
 	var others []string
 	if s.deleteOthers {
 		others = before.namesMissingIn(changes)
@@ -227,13 +228,13 @@ func (s *userSetter) load(ctx context.Context, stdin io.Reader) error {
 			return fmt.Errorf("only %d of %d users are set, and the command can be run again: user %q: %w", i, len(changes), c.Name, err)
 		}
 		if len(dropped) > 0 {
-			fmt.Fprintf(s.stderr, "flotilla: warning: user %q no longer has %s, which its line lacks\n", c.Name, joinWords(dropped, "and"))
+			fmt.Fprintf(s.stderr, "flotilla: warning: user %q no longer has %s, which its line lacks\n", c.Name, cli.JoinWords(dropped, "and"))
 		}
 	}
 	defer s.warn(ctx, changes)
 	text := "set " + report.CountWithNoun(len(changes), "user")
 	if len(others) > 0 {
-		text += ", and deleted " + joinWords(report.ConvertAll(others, report.PrintableKey), "and")
+		text += ", and deleted " + cli.JoinWords(report.ConvertAll(others, report.PrintableKey), "and")
 	}
 	return s.print(usersSetJSON{Users: report.ConvertAll(changes, func(c userfile.Change) string { return c.Name }), Deleted: others}, text)
 }
@@ -250,7 +251,7 @@ func (us userList) namesMissingIn(changes []userfile.Change) (names []string) {
 
 // delete deletes the users of --delete-others.
 func (s *userSetter) delete(ctx context.Context, names []string) error {
-	if ownName := s.g.cluster.UserName(); slices.Contains(names, ownName) {
+	if ownName := s.g.Cluster.UserName(); slices.Contains(names, ownName) {
 		return fmt.Errorf("--delete-others would delete your own user %q: use a node's certificate; nothing was changed", ownName)
 	}
 	if len(names) == 0 {
@@ -287,7 +288,7 @@ func (s *userSetter) checkAgainstCluster(ctx context.Context, changes []userfile
 	if !setsLimit {
 		return nil
 	}
-	m, err := s.g.cluster.Map(ctx)
+	m, err := s.g.Cluster.Map(ctx)
 	if err == nil && m.Level < levels.Level7 {
 		return errors.New(access.LimitLevelRefusal)
 	}
@@ -354,8 +355,8 @@ func (s *userSetter) send(ctx context.Context, c userfile.Change, isLast bool) e
 func (s *userSetter) print(result usersSetJSON, text string) error {
 	defer warnUnconfirmed(s.stderr, s.unconfirmed)
 	result.UnconfirmedNodes = s.unconfirmed
-	if s.g.output == "json" {
-		return writeJSON(s.out, result)
+	if s.g.Output == "json" {
+		return cli.WriteJSON(s.out, result)
 	}
 	_, err := fmt.Fprintln(s.out, text)
 	return err
@@ -364,13 +365,13 @@ func (s *userSetter) print(result usersSetJSON, text string) error {
 // warn prints a warning for each result that the operator probably did not intend.
 func (s *userSetter) warn(ctx context.Context, changes []userfile.Change) {
 	userList, err := getUsers(ctx, s.g)
-	ownName := s.g.cluster.UserName()
+	ownName := s.g.Cluster.UserName()
 	for _, c := range changes {
 		u, _ := userList.find(c.Name)
 		isLockedOut := u != nil && (!u.On || u.Permit(access.CallOf("acl|setuser")) != nil)
 		switch {
 		case c.Name == ownName && (admin.IsDenied(err) || isLockedOut):
-			fmt.Fprintf(s.stderr, "flotilla: warning: %q is your own user, and may no longer manage users: %s\n", ownName, lockoutAdvice(s.g.cluster.TLS.Given()))
+			fmt.Fprintf(s.stderr, "flotilla: warning: %q is your own user, and may no longer manage users: %s\n", ownName, cli.LockoutAdvice(s.g.Cluster.TLS.Given()))
 		case u == nil, access.AreOnlyLimits(c.Rules):
 		case !u.On && !slices.ContainsFunc(c.Rules, func(rule string) bool { return strings.EqualFold(rule, "off") }):
 			fmt.Fprintf(s.stderr, "flotilla: warning: user %q is off until it gets the rule on\n", u.Name)

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -28,7 +29,7 @@ const (
 	verifyLineEvery = 10 * time.Second
 )
 
-func newVerifyCommand(g *globals) *cobra.Command {
+func newVerifyCommand(g *cli.Globals) *cobra.Command {
 	var o verify.Options
 	var nodes, groups, trusted []string
 	command := &cobra.Command{
@@ -51,23 +52,23 @@ The same checks run slowly in the background: see the setting verify-every.`,
   flotilla verify --node n2
   flotilla verify --group 3 -o json
   flotilla verify --group 3 --trust n2`,
-		Args: checkArgs,
+		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			switch {
 			case o.RepairTimeout < 0:
-				return usagef("--wait %v: want 0 or more", o.RepairTimeout)
+				return cli.Usagef("--wait %v: want 0 or more", o.RepairTimeout)
 			case o.Parallel < 1 || o.Parallel > verifyParallelMax:
-				return usagef("--parallel %d: want 1 to %d", o.Parallel, verifyParallelMax)
+				return cli.Usagef("--parallel %d: want 1 to %d", o.Parallel, verifyParallelMax)
 			case len(nodes) > 1 || len(groups) > 1:
-				return usagef("--node and --group cannot be repeated: run the command for each, or without them for everything")
+				return cli.Usagef("--node and --group cannot be repeated: run the command for each, or without them for everything")
 			case slices.Contains(nodes, ""):
-				return usagef("--node is empty: want the name or ID of a node")
+				return cli.Usagef("--node is empty: want the name or ID of a node")
 			case len(trusted) > 0 && (len(trusted) > 1 || trusted[0] == "" || len(groups) == 0 || len(nodes) > 0):
-				return usagef("--trust needs the name or ID of one node, --group, and no --node")
+				return cli.Usagef("--trust needs the name or ID of one node, --group, and no --node")
 			case len(groups) == 1:
 				id, err := strconv.ParseUint(groups[0], 10, 64)
 				if err != nil || id == 0 {
-					return usagef("--group %q: want the ID of a group", groups[0])
+					return cli.Usagef("--group %q: want the ID of a group", groups[0])
 				}
 				o.Group = id
 			}
@@ -78,10 +79,10 @@ The same checks run slowly in the background: see the setting verify-every.`,
 			case err != nil:
 				return err
 			}
-			if err := printVerified(c.OutOrStdout(), g.output, result); err != nil || result.OK {
+			if err := printVerified(c.OutOrStdout(), g.Output, result); err != nil || result.OK {
 				return err
 			}
-			return errSilent
+			return cli.ErrSilent
 		},
 	}
 	command.Flags().StringArrayVar(&nodes, "node", nil, "check only the files and the groups of this `NODE`")
@@ -89,37 +90,37 @@ The same checks run slowly in the background: see the setting verify-every.`,
 	command.Flags().StringArrayVar(&trusted, "trust", nil, "let the replica on this `NODE` win if no majority of --group agrees")
 	command.Flags().DurationVar(&o.RepairTimeout, "wait", verify.DefaultWait, "wait up to this long for repairs")
 	command.Flags().IntVar(&o.Parallel, "parallel", verify.DefaultParallel, "check `N` nodes or groups at a time")
-	g.addOutputFlag(command)
+	g.AddOutputFlag(command)
 	return command
 }
 
 // runVerify runs the checks through the servers in --server. If those fail, it continues through other nodes.
-func runVerify(ctx context.Context, g *globals, o verify.Options, node, trustedNode string, stderr io.Writer) (*verify.Result, error) {
-	s, err := g.cluster.Status(ctx, false /* shards */)
+func runVerify(ctx context.Context, g *cli.Globals, o verify.Options, node, trustedNode string, stderr io.Writer) (*verify.Result, error) {
+	s, err := g.Cluster.Status(ctx, false /* shards */)
 	if err != nil {
 		return nil, err
 	}
 	if node != "" {
-		n, err := g.cluster.Node(ctx, node)
+		n, err := g.Cluster.Node(ctx, node)
 		if err != nil {
 			return nil, err
 		}
 		o.Node = n.Id
 	}
 	if trustedNode != "" {
-		n, err := g.cluster.Node(ctx, trustedNode)
+		n, err := g.Cluster.Node(ctx, trustedNode)
 		if err != nil {
 			return nil, err
 		}
 		o.TrustedNode = n.Id
 	}
-	addrs, _ := g.cluster.Servers() // Status has validated the servers.
+	addrs, _ := g.Cluster.Servers() // Status has validated the servers.
 	for _, n := range s.Nodes[:min(len(s.Nodes), verifyFallbackNodes)] {
 		if !slices.Contains(addrs, n.Node.GetAddr()) {
 			addrs = append(addrs, n.Node.GetAddr())
 		}
 	}
-	nodes, err := g.cluster.ConnectNodes()
+	nodes, err := g.Cluster.ConnectNodes()
 	if err != nil {
 		return nil, err
 	}
@@ -133,8 +134,8 @@ func runVerify(ctx context.Context, g *globals, o verify.Options, node, trustedN
 			return nil, err
 		}
 	}
-	b := newBar(stderr)
-	defer b.clear()
+	b := cli.NewBar(stderr)
+	defer b.Clear()
 	o.Progress = verifyProgress(b, stderr)
 	result, err := verify.Run(ctx, o, conns...)
 	if err != nil {
@@ -148,11 +149,11 @@ const verifyFallbackNodes = 5
 
 // verifyProgress returns a function that draws a bar on a terminal. Otherwise the function prints a line when a
 // phase first begins, and then periodically.
-func verifyProgress(b *bar, stderr io.Writer) func(verify.Progress) {
+func verifyProgress(b *cli.Bar, stderr io.Writer) func(verify.Progress) {
 	var lastShown time.Time
 	hasBegun := make(map[verify.Phase]bool)
 	interval := verifyLineEvery
-	if b.out != nil {
+	if b.Out != nil {
 		interval = verifyBarEvery
 	}
 	return func(p verify.Progress) {
@@ -170,16 +171,16 @@ func verifyProgress(b *bar, stderr io.Writer) func(verify.Progress) {
 		if p.Copies != nil {
 			text += "; " + p.Copies.Text
 		}
-		if b.out == nil {
+		if b.Out == nil {
 			fmt.Fprintln(stderr, text)
 		}
-		b.show([]string{barText(done, total) + " " + text})
+		b.Show([]string{cli.BarText(done, total) + " " + text})
 	}
 }
 
 func printVerified(out io.Writer, format string, r *verify.Result) error {
 	if format == "json" {
-		return writeJSON(out, r)
+		return cli.WriteJSON(out, r)
 	}
 	fmt.Fprintf(out, "read %s on %s and compared %s in %s, in %v\n", bytesize.Text(r.FileBytes), report.CountWithNoun(r.Nodes, "node"),
 		bytesize.Text(r.ComparedBytes), report.CountWithNoun(r.Groups, "group"), time.Duration(r.TookMs)*time.Millisecond)
@@ -187,7 +188,7 @@ func printVerified(out io.Writer, format string, r *verify.Result) error {
 	printTruncated(out, r.NotChecked)
 	printTruncated(out, r.Skipped)
 	printTruncated(out, r.Broken)
-	printLosses(out, r.Lost)
+	cli.PrintLosses(out, r.Lost)
 	_, err := fmt.Fprintln(out, r.Summary())
 	return err
 }
@@ -198,14 +199,5 @@ func printTruncated[T fmt.Stringer](out io.Writer, items []T) {
 	}
 	if hidden := len(items) - verifyLinesMax; hidden > 0 {
 		fmt.Fprintf(out, "... and %d more: see -o json\n", hidden)
-	}
-}
-
-func printLosses(out io.Writer, losses []report.Loss) {
-	for _, loss := range losses {
-		fmt.Fprintf(out, "%s:\n", loss.Text())
-		for _, command := range loss.Commands {
-			fmt.Fprintf(out, "  %s\n", command)
-		}
 	}
 }

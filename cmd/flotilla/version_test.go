@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 )
 
 func TestVersion(t *testing.T) {
@@ -23,7 +25,7 @@ func TestVersion(t *testing.T) {
 	if flag := outputOf("--version"); flag != line {
 		t.Errorf("got %q from --version, want %q", flag, line)
 	}
-	var fields versionJSON
+	var fields cli.VersionJSON
 	if err := json.Unmarshal([]byte(outputOf("version", "-o", "json")), &fields); err != nil {
 		t.Fatal(err)
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/client"
-
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -41,7 +41,7 @@ type changeJSON struct {
 
 func toChangeJSON(e client.Event) changeJSON {
 	j := changeJSON{Kind: e.Kind.String(), Shard: e.Shard, Version: e.Version, Key: e.Key, Value: string(e.Value), Encoding: "utf-8", End: e.End, Prefix: e.Prefix,
-		KeyBase64: base64IfBinary(e.Key), EndBase64: base64IfBinary(e.End), PrefixBase64: base64IfBinary(e.Prefix)}
+		KeyBase64: cli.Base64IfBinary(e.Key), EndBase64: cli.Base64IfBinary(e.End), PrefixBase64: cli.Base64IfBinary(e.Prefix)}
 	if !utf8.Valid(e.Value) {
 		j.Value, j.Encoding = base64.StdEncoding.EncodeToString(e.Value), "base64"
 	}
@@ -56,7 +56,7 @@ func printEvent(out io.Writer, e client.Event) error {
 	var err error
 	switch e.Kind {
 	case client.EventPut:
-		_, err = fmt.Fprintf(out, "%v\t%d\t%s\t%s\n", e.Kind, e.Version, report.PrintableKey(e.Key), shownValue(e.Value))
+		_, err = fmt.Fprintf(out, "%v\t%d\t%s\t%s\n", e.Kind, e.Version, report.PrintableKey(e.Key), cli.ShownValue(e.Value))
 	case client.EventDelete, client.EventExpired:
 		_, err = fmt.Fprintf(out, "%v\t%d\t%s\n", e.Kind, e.Version, report.PrintableKey(e.Key))
 	case client.EventClear:
@@ -69,17 +69,17 @@ func printEvent(out io.Writer, e client.Event) error {
 
 // watchFlags holds the flags of watch.
 type watchFlags struct {
-	*globals
+	*cli.Globals
 	prefix  string
-	keys    keySyntax
+	keys    cli.KeySyntax
 	from    string
 	state   bool
 	tokens  bool
 	timeout time.Duration
 }
 
-func newWatchCommand(g *globals) *cobra.Command {
-	f := &watchFlags{globals: g}
+func newWatchCommand(g *cli.Globals) *cobra.Command {
+	f := &watchFlags{Globals: g}
 	command := &cobra.Command{
 		Use:   "watch KEY | --prefix PREFIX",
 		Short: "Print changes to keys as they happen",
@@ -101,19 +101,19 @@ continues where this one stopped.`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if (len(args) == 1) == cmd.Flags().Changed("prefix") {
-				return usagef("want either KEY or --prefix; usage: flotilla watch KEY | --prefix PREFIX")
+				return cli.Usagef("want either KEY or --prefix; usage: flotilla watch KEY | --prefix PREFIX")
 			}
-			return g.cluster.Explain(cmd.Context(), f.run(cmd, args))
+			return g.Cluster.Explain(cmd.Context(), f.run(cmd, args))
 		},
 	}
 	command.Flags().StringVar(&f.prefix, "prefix", "", "watch all keys that start with this text (\"\" means all keys)")
 	command.Flags().StringVar(&f.from, "from", "", "continue after this `TOKEN|VERSION`; a version works only with KEY")
 	command.Flags().BoolVar(&f.state, "state", false, "print the existing keys first")
 	command.Flags().BoolVar(&f.tokens, "tokens", false, "with -o json, add a token to each line, for --from")
-	command.Flags().DurationVar(&f.timeout, "timeout", dataTimeoutDefault, "give up if the watch cannot start within this time")
-	f.keys.add(command.Flags())
+	command.Flags().DurationVar(&f.timeout, "timeout", cli.DataTimeoutDefault, "give up if the watch cannot start within this time")
+	f.keys.Add(command.Flags())
 	command.MarkFlagsMutuallyExclusive("from", "state")
-	g.addOutputFlag(command)
+	g.AddOutputFlag(command)
 	return command
 }
 
@@ -127,39 +127,39 @@ func (f *watchFlags) options(isSingleKey bool) ([]client.WatchOption, error) {
 	}
 	if version, err := strconv.ParseUint(f.from, 10, 64); err == nil {
 		if !isSingleKey {
-			return nil, usagef("--from %s: a version works only with KEY; with --prefix, want a token", f.from)
+			return nil, cli.Usagef("--from %s: a version works only with KEY; with --prefix, want a token", f.from)
 		}
 		return []client.WatchOption{client.FromVersion(version)}, nil
 	}
 	token, err := base64.RawURLEncoding.DecodeString(f.from)
 	if err != nil {
-		return nil, usagef("--from %q: want a token that an earlier watch printed, or a version", f.from)
+		return nil, cli.Usagef("--from %q: want a token that an earlier watch printed, or a version", f.from)
 	}
 	return []client.WatchOption{client.FromToken(token)}, nil
 }
 
 func (f *watchFlags) run(cmd *cobra.Command, args []string) error {
 	if f.timeout <= 0 {
-		return usagef("--timeout %s: want more than 0", f.timeout)
+		return cli.Usagef("--timeout %s: want more than 0", f.timeout)
 	}
 	keyOrPrefix := &f.prefix
 	if len(args) == 1 {
 		keyOrPrefix = &args[0]
 	}
-	if err := f.keys.decodeAll(keyOrPrefix); err != nil {
+	if err := f.keys.DecodeAll(keyOrPrefix); err != nil {
 		return err
 	}
 	options, err := f.options(len(args) == 1)
 	if err != nil {
 		return err
 	}
-	c, err := f.cluster.NewKV(client.Options{Timeout: f.timeout})
+	c, err := f.Cluster.NewKV(client.Options{Timeout: f.timeout})
 	if err != nil {
 		return err
 	}
 	defer c.Close()
 	ctx := cmd.Context()
-	if err := f.cluster.WaitMap(ctx, c); err != nil {
+	if err := f.Cluster.WaitMap(ctx, c); err != nil {
 		return err
 	}
 	var w *client.Watcher
@@ -190,14 +190,14 @@ func (f *watchFlags) print(ctx context.Context, w *client.Watcher, out io.Writer
 		if err != nil {
 			return w.Token(), err
 		}
-		if f.output != "json" {
+		if f.Output != "json" {
 			err = printEvent(out, e)
 		} else {
 			line := toChangeJSON(e)
 			if f.tokens {
 				line.Token = base64.RawURLEncoding.EncodeToString(w.Token())
 			}
-			err = writeJSONLine(out, line)
+			err = cli.WriteJSONLine(out, line)
 		}
 		if err != nil {
 			return token, err

@@ -40,6 +40,7 @@ var bans = []struct {
 		"ports and tools use the cluster through its calls, not through a node's stores",
 	},
 	{"examples/...", "internal/...", "users must be able to copy an example"},
+	{"cmd/flotilla/internal/cli", "cmd/...", "every family of commands imports it"},
 }
 
 // pureImports lists all packages of this module that a pure package may import. What such a package computes must be

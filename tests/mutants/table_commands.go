@@ -20,7 +20,7 @@ func commandMutants() []*mutant {
 		{
 			name:    "binary-keys-look-equal-in-json",
 			breaks:  "JSON output distinguishes keys that are not valid UTF-8",
-			changes: in("cmd/flotilla/text.go", "if utf8.ValidString(key) {", "if true || utf8.ValidString(key) {"),
+			changes: in("cmd/flotilla/internal/cli/text.go", "if utf8.ValidString(key) {", "if true || utf8.ValidString(key) {"),
 			killers: by(commands, "TestBinaryKeys"),
 		},
 		{

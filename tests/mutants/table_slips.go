@@ -75,7 +75,7 @@ func slipMutants() []*mutant {
 		{
 			name:    "slip-any-answer-confirms",
 			breaks:  "only the input 'y' or 'yes' confirms a command",
-			changes: in("cmd/flotilla/confirm.go", "line == \"y\" ||", "line != \"\" ||"),
+			changes: in("cmd/flotilla/internal/cli/confirm.go", "line == \"y\" ||", "line != \"\" ||"),
 			killers: by(tool, "TestQuestionsOnATerminal"),
 		},
 		{

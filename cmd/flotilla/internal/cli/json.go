@@ -1,4 +1,4 @@
-package main
+package cli
 
 import (
 	"slices"
@@ -14,15 +14,15 @@ import (
 // "". A field is null or omitted only if a comment or tag says so. The base64 fields hold the exact bytes of a key, and
 // are omitted if the key is valid UTF-8.
 
-type statusJSON struct {
+type StatusJSON struct {
 	ClusterID   string      `json:"cluster_id"`
 	ClusterName string      `json:"cluster_name,omitempty"`
 	Hash        string      `json:"hash"`
 	ConfigNum   uint64      `json:"config_num"`
-	Nodes       []nodeJSON  `json:"nodes"`
-	Groups      []groupJSON `json:"groups"`
+	Nodes       []NodeJSON  `json:"nodes"`
+	Groups      []GroupJSON `json:"groups"`
 	ShardsTotal uint64      `json:"shards_total"`
-	Moves       []moveJSON  `json:"moves"`
+	Moves       []MoveJSON  `json:"moves"`
 	WaitingFor  []string    `json:"waiting_for"`
 	Warnings    []string    `json:"warnings"`
 	Advice      []string    `json:"advice"`
@@ -77,7 +77,7 @@ type txnWaitJSON struct {
 	Since string `json:"since"`
 }
 
-type nodeJSON struct {
+type NodeJSON struct {
 	ID         uint64 `json:"id"`
 	Name       string `json:"name"`
 	State      string `json:"state"`
@@ -111,7 +111,7 @@ type nodeJSON struct {
 	MaintenanceUntil string `json:"maintenance_until,omitempty"`
 }
 
-type groupJSON struct {
+type GroupJSON struct {
 	ID         uint64        `json:"id"`
 	LeaderNode uint64        `json:"leader_node"`
 	Term       int64         `json:"term"`
@@ -133,7 +133,7 @@ type replicaJSON struct {
 	Damaged bool `json:"damaged,omitempty"`
 }
 
-type moveJSON struct {
+type MoveJSON struct {
 	ID         uint64 `json:"id"`
 	Shard      uint64 `json:"shard"`
 	From       uint64 `json:"from"`
@@ -150,7 +150,7 @@ type moveJSON struct {
 	Reason     string `json:"reason"`
 }
 
-type shardJSON struct {
+type ShardJSON struct {
 	Shard      uint64 `json:"shard"`
 	Group      uint64 `json:"group"`
 	Generation uint64 `json:"generation"`
@@ -159,7 +159,7 @@ type shardJSON struct {
 	Bytes      int64  `json:"bytes"`
 }
 
-type locateJSON struct {
+type LocateJSON struct {
 	Key        string `json:"key"`
 	KeyBase64  string `json:"key_base64,omitempty"`
 	Shard      uint64 `json:"shard"`
@@ -167,7 +167,7 @@ type locateJSON struct {
 	LeaderNode uint64 `json:"leader_node"`
 }
 
-type configJSON struct {
+type ConfigJSON struct {
 	Num     uint64            `json:"num"`
 	Created string            `json:"created"`
 	Reason  string            `json:"reason"`
@@ -185,7 +185,7 @@ type memberJSON struct {
 	NodeID    uint64 `json:"node_id"`
 }
 
-func toStatusJSON(s *flotillav1.ClusterStatus) statusJSON {
+func ToStatusJSON(s *flotillav1.ClusterStatus) StatusJSON {
 	health := report.Judge(s, time.Now())
 	warnings := health.Texts(report.Warning)
 	for _, text := range s.Warnings { // Judge rates some of these as problems, but scripts expect them as warnings.
@@ -193,24 +193,24 @@ func toStatusJSON(s *flotillav1.ClusterStatus) statusJSON {
 			warnings = append(warnings, text)
 		}
 	}
-	return statusJSON{
+	return StatusJSON{
 		ClusterID:   s.ClusterId,
 		ClusterName: s.ClusterName,
 		Hash:        mapcodec.DecodeHash(s.Hash).String(),
 		ConfigNum:   s.ConfigNum,
-		Nodes:       report.ConvertAll(s.Nodes, toNodeJSON),
-		Groups:      report.ConvertAll(s.Groups, toGroupJSON),
+		Nodes:       report.ConvertAll(s.Nodes, ToNodeJSON),
+		Groups:      report.ConvertAll(s.Groups, ToGroupJSON),
 		ShardsTotal: s.ShardsTotal,
-		Moves:       report.ConvertAll(s.Moves, toMoveJSON),
-		WaitingFor:  report.ConvertAll(s.WaitingFor, plainText),
+		Moves:       report.ConvertAll(s.Moves, ToMoveJSON),
+		WaitingFor:  report.ConvertAll(s.WaitingFor, PlainText),
 		Warnings:    warnings,
-		Advice:      report.ConvertAll(s.Advice, plainText),
+		Advice:      report.ConvertAll(s.Advice, PlainText),
 		Level:       s.Level,
 		TxnWaits: report.ConvertAll(s.TxnWaits, func(w *flotillav1.TxnWait) txnWaitJSON {
 			since := time.Now().Add(-report.LongestTxnWait(w)).UTC().Format(time.RFC3339)
 			return txnWaitJSON{Group: w.Group, ForGroup: w.ForGroup, Decided: w.Decided, Count: w.Count, Keys: w.Keys, Since: since}
 		}),
-		BackedUp:         lastBackupText(s),
+		BackedUp:         LastBackupText(s),
 		Verification:     report.VerificationOf(s),
 		Closed:           toClosedJSON(s),
 		FailuresSurvived: health.Survival.Failures,
@@ -222,13 +222,13 @@ func toStatusJSON(s *flotillav1.ClusterStatus) statusJSON {
 	}
 }
 
-func toMoveJSON(m *flotillav1.Move) moveJSON {
-	return moveJSON{ID: m.Id, Shard: m.Shard, From: m.From, To: m.To, Phase: m.Phase, WaitingFor: m.WaitingFor,
+func ToMoveJSON(m *flotillav1.Move) MoveJSON {
+	return MoveJSON{ID: m.Id, Shard: m.Shard, From: m.From, To: m.To, Phase: m.Phase, WaitingFor: m.WaitingFor,
 		BytesDone: m.BytesDone, BytesTotal: m.BytesTotal, BytesPerS: bytesPerSecond(m, time.Now()), PauseUs: m.PauseUs, Verified: m.Verified, Started: m.Started, Ended: m.Ended, Reason: m.Reason}
 }
 
-func toNodeJSON(n *flotillav1.NodeStatus) nodeJSON {
-	return nodeJSON{
+func ToNodeJSON(n *flotillav1.NodeStatus) NodeJSON {
+	return NodeJSON{
 		ID:          n.Node.GetId(),
 		Name:        n.Node.GetName(),
 		State:       n.Node.GetState(),
@@ -257,12 +257,12 @@ func toNodeJSON(n *flotillav1.NodeStatus) nodeJSON {
 	}
 }
 
-func toGroupJSON(g *flotillav1.GroupStatus) groupJSON {
+func ToGroupJSON(g *flotillav1.GroupStatus) GroupJSON {
 	bytes := int64(-1)
 	if g.Size != nil {
 		bytes = int64(g.Size.Bytes)
 	}
-	return groupJSON{
+	return GroupJSON{
 		Bytes:      bytes,
 		ID:         g.Id,
 		LeaderNode: g.LeaderNode,
@@ -275,12 +275,12 @@ func toGroupJSON(g *flotillav1.GroupStatus) groupJSON {
 	}
 }
 
-func toShardJSON(s *flotillav1.ShardStatus) shardJSON {
-	return shardJSON{Shard: s.Shard, Group: s.Group, Generation: s.Generation, State: s.State, Keys: s.Keys, Bytes: s.Bytes}
+func ToShardJSON(s *flotillav1.ShardStatus) ShardJSON {
+	return ShardJSON{Shard: s.Shard, Group: s.Group, Generation: s.Generation, State: s.State, Keys: s.Keys, Bytes: s.Bytes}
 }
 
-func toConfigJSON(c *flotillav1.Config) configJSON {
-	return configJSON{
+func ToConfigJSON(c *flotillav1.Config) ConfigJSON {
+	return ConfigJSON{
 		Num:     c.Num,
 		Created: c.Created,
 		Reason:  c.Reason,
@@ -296,5 +296,14 @@ func toConfigJSON(c *flotillav1.Config) configJSON {
 	}
 }
 
-// plainText is the identity function, for use with report.ConvertAll.
-func plainText(text string) string { return text }
+// PlainText is the identity function, for use with report.ConvertAll.
+func PlainText(text string) string { return text }
+
+// LastBackupText returns when the last complete backup was made, or "".
+func LastBackupText(s *flotillav1.ClusterStatus) string {
+	last := report.LastBackup(s)
+	if last == 0 {
+		return ""
+	}
+	return time.UnixMilli(last).UTC().Format(time.RFC3339)
+}

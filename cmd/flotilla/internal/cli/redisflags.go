@@ -1,4 +1,4 @@
-package main
+package cli
 
 import (
 	"crypto/tls"
@@ -12,50 +12,50 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// redisFlags holds the flags of commands that connect to Redis or Valkey.
-type redisFlags struct{ user, passwordFile, ca, cert, key string }
+// RedisFlags holds the flags of commands that connect to Redis or Valkey.
+type RedisFlags struct{ User, PasswordFile, ca, cert, key string }
 
-func (f *redisFlags) addFlags(c *cobra.Command) {
-	c.Flags().StringVar(&f.user, "redis-user", "", "`NAME` of the user at the Redis server (default: its default user)")
-	c.Flags().StringVar(&f.passwordFile, "redis-password-file", "", "`FILE` with the password of that user")
+func (f *RedisFlags) AddFlags(c *cobra.Command) {
+	c.Flags().StringVar(&f.User, "redis-user", "", "`NAME` of the user at the Redis server (default: its default user)")
+	c.Flags().StringVar(&f.PasswordFile, "redis-password-file", "", "`FILE` with the password of that user")
 	c.Flags().StringVar(&f.ca, "redis-ca", "", "PEM `FILE` with the CAs that rediss:// trusts (default: the system's)")
 	c.Flags().StringVar(&f.cert, "redis-cert", "", "PEM `FILE` with the client certificate for rediss://")
 	c.Flags().StringVar(&f.key, "redis-key", "", "PEM `FILE` with the private key of that certificate")
 }
 
-// givenFlags formats the Redis flags that the user has set, each with a leading space.
-func (f *redisFlags) givenFlags(c *cobra.Command) string {
-	return givenFlags(c, "redis-user", "redis-password-file", "redis-ca", "redis-cert", "redis-key")
+// GivenFlags formats the Redis flags that the user has set, each with a leading space.
+func (f *RedisFlags) GivenFlags(c *cobra.Command) string {
+	return GivenFlags(c, "redis-user", "redis-password-file", "redis-ca", "redis-cert", "redis-key")
 }
 
-// server parses a URL, and adds the credentials from the flags.
-func (f *redisFlags) server(url string) (remote.Server, error) {
+// Server parses a URL, and adds the credentials from the flags.
+func (f *RedisFlags) Server(url string) (remote.Server, error) {
 	s, err := remote.ParseURL(url)
 	if err != nil {
-		return s, newUsageError(err)
+		return s, NewUsageError(err)
 	}
-	return f.withCredentials(s)
+	return f.WithCredentials(s)
 }
 
-// withCredentials adds the login and the TLS files of the flags to a server.
-func (f *redisFlags) withCredentials(s remote.Server) (_ remote.Server, err error) {
+// WithCredentials adds the login and the TLS files of the flags to a server.
+func (f *RedisFlags) WithCredentials(s remote.Server) (_ remote.Server, err error) {
 	switch {
 	case (f.cert == "") != (f.key == ""):
-		return s, usagef("--redis-cert and --redis-key must be used together")
+		return s, Usagef("--redis-cert and --redis-key must be used together")
 	case f.cert != "" && s.TLS == nil:
-		return s, usagef("--redis-cert needs a URL that begins with rediss://")
+		return s, Usagef("--redis-cert needs a URL that begins with rediss://")
 	case f.ca != "" && s.TLS == nil:
-		return s, usagef("--redis-ca needs a URL that begins with rediss://")
+		return s, Usagef("--redis-ca needs a URL that begins with rediss://")
 	}
-	s.User = f.user
-	if f.passwordFile != "" {
-		content, err := textfile.Read(f.passwordFile)
+	s.User = f.User
+	if f.PasswordFile != "" {
+		content, err := textfile.Read(f.PasswordFile)
 		if err != nil {
 			return s, fmt.Errorf("--redis-password-file: %w", err)
 		}
 		s.Password = textfile.NewSecret(content).Typed
 		if s.Password == "" {
-			return s, fmt.Errorf("--redis-password-file %s is empty", f.passwordFile)
+			return s, fmt.Errorf("--redis-password-file %s is empty", f.PasswordFile)
 		}
 	}
 	if f.ca != "" {
@@ -77,7 +77,7 @@ func (f *redisFlags) withCredentials(s remote.Server) (_ remote.Server, err erro
 	return s, err
 }
 
-func (f *redisFlags) addCertificate(config *tls.Config) error {
+func (f *RedisFlags) addCertificate(config *tls.Config) error {
 	cert, err := textfile.ReadPEM(f.cert)
 	if err != nil {
 		return fmt.Errorf("--redis-cert: %w", err)

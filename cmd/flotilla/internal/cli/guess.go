@@ -1,4 +1,4 @@
-package main
+package cli
 
 import (
 	"fmt"
@@ -21,8 +21,8 @@ const (
 	redisAdvice     = "this is a command of Redis: send it with redis-cli to the Redis port, which is 2 above the gRPC port"
 )
 
-// adviceByWords has advice for the first words of a command line, if no single command does what they ask for.
-var adviceByWords = map[string]string{
+// AdviceByWords has advice for the first words of a command line, if no single command does what they ask for.
+var AdviceByWords = map[string]string{
 	"node add": addNodeAdvice, "node join": addNodeAdvice, "join": addNodeAdvice,
 	"node stop": stopNodeAdvice, "node kill": stopNodeAdvice, "stop": stopNodeAdvice,
 	"node start": startNodeAdvice, "node restart": startNodeAdvice, "restart": startNodeAdvice,
@@ -41,8 +41,8 @@ var adviceByWords = map[string]string{
 	"mget": redisAdvice, "mset": redisAdvice, "expire": redisAdvice, "ttl": redisAdvice, "exists": redisAdvice, "flushall": redisAdvice,
 }
 
-// commandByWords has the command that replaces the first words of a command line.
-var commandByWords = map[string]string{
+// CommandByWords has the command that replaces the first words of a command line.
+var CommandByWords = map[string]string{
 	"set": "put", "write": "put", "read": "get", "remove": "del", "keys": "scan", "list": "scan",
 	"show": "status", "ping": "status", "health": "status --check", "cluster": "status", "cluster show": "status", "cluster init": "init",
 	"member": "node list", "member list": "node list", "endpoint": "status --check", "endpoint health": "status --check", "endpoint show": "status",
@@ -59,8 +59,8 @@ var commandByWords = map[string]string{
 	"dev show": "status", "dev list": "node list", "dev remove": "node remove", "dev drain": "node drain", "dev up": "dev",
 }
 
-// adviceOnArguments has advice for the commands to which people give an argument that they do not take.
-var adviceOnArguments = map[string]string{
+// AdviceOnArguments has advice for the commands to which people give an argument that they do not take.
+var AdviceOnArguments = map[string]string{
 	"flotilla start":      `"flotilla dev start NODE" starts a node of a development cluster`,
 	"flotilla dev":        "--nodes sets the number of nodes",
 	"flotilla status":     `"flotilla explain" shows one node, group or shard`,
@@ -77,8 +77,8 @@ var adviceOnArguments = map[string]string{
 
 // withArgumentAdvice appends the advice for an argument that a command does not take, if there is any.
 func withArgumentAdvice(c *cobra.Command, err error) error {
-	if advice := adviceOnArguments[c.CommandPath()]; advice != "" {
-		return usagef("%v; %s", err, advice)
+	if advice := AdviceOnArguments[c.CommandPath()]; advice != "" {
+		return Usagef("%v; %s", err, advice)
 	}
 	return err
 }
@@ -136,9 +136,9 @@ func normalWord(word string) string {
 	return word
 }
 
-// adviseOnCommand says which command a refused command line has meant. It returns "" if it cannot tell, or if the line
+// AdviseOnCommand says which command a refused command line has meant. It returns "" if it cannot tell, or if the line
 // names a command and the mistake is in the arguments.
-func adviseOnCommand(root *cobra.Command, line []string) string {
+func AdviseOnCommand(root *cobra.Command, line []string) string {
 	c, words := leadingWords(root, line)
 	depth := len(strings.Fields(c.CommandPath())) - 1
 	if len(words) == depth || depth > 1 {
@@ -156,7 +156,7 @@ func adviseOnCommand(root *cobra.Command, line []string) string {
 	for i, command := range meant {
 		meant[i] = `"flotilla ` + command + `"`
 	}
-	return mistake + ": did you mean " + joinWords(meant, "or") + "?"
+	return mistake + ": did you mean " + JoinWords(meant, "or") + "?"
 }
 
 // leadingWords returns the command that a line leads to, and the words of the line that are neither flags nor their values.
@@ -206,7 +206,7 @@ func guess(root *cobra.Command, words []string, takesArguments bool) (meant []st
 			return meant, ""
 		}
 	}
-	if command, advice := commandByWords[first], adviceByWords[first]; command != "" || advice != "" {
+	if command, advice := CommandByWords[first], AdviceByWords[first]; command != "" || advice != "" {
 		return withArguments(root, command, words[1:]), advice
 	}
 	if c := child(root, first); c != nil { // The word is a plural, or has capital letters.
@@ -225,7 +225,7 @@ func guess(root *cobra.Command, words []string, takesArguments bool) (meant []st
 
 // meaningOfPair returns the command or the advice for a pair of normal words.
 func meaningOfPair(root *cobra.Command, subject, verb string) (command, advice string) {
-	if command, advice := commandByWords[subject+" "+verb], adviceByWords[subject+" "+verb]; command != "" || advice != "" {
+	if command, advice := CommandByWords[subject+" "+verb], AdviceByWords[subject+" "+verb]; command != "" || advice != "" {
 		return command, advice
 	}
 	if parent := child(root, subject); parent != nil && child(parent, verb) != nil {
@@ -256,7 +256,7 @@ func withArguments(root *cobra.Command, command string, args []string) []string 
 	switch {
 	case isExplain && len(args) == 0:
 		return []string{strings.TrimPrefix(command, "explain ") + " list"}
-	case c.ValidateArgs(slices.Concat(own, args)) != nil, c.Annotations[takesDashes] != "", slices.ContainsFunc(args, needsQuotes):
+	case c.ValidateArgs(slices.Concat(own, args)) != nil, c.Annotations[TakesDashes] != "", slices.ContainsFunc(args, needsQuotes):
 		return []string{command} // The rules of a user may have a password.
 	}
 	return []string{strings.Join(slices.Concat([]string{command}, args), " ")}

@@ -1,11 +1,14 @@
-package main
+package cli
 
 import (
 	"errors"
 	"fmt"
+	"os"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -16,19 +19,19 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 )
 
-// usageError marks an error in the command line, which makes the process exit with status 2.
-type usageError struct{ error }
+// UsageError marks an error in the command line, which makes the process exit with status 2.
+type UsageError struct{ error }
 
-// newUsageError marks err as an error in the command line.
-func newUsageError(err error) error { return usageError{err} }
+// NewUsageError marks err as an error in the command line.
+func NewUsageError(err error) error { return UsageError{err} }
 
-func usagef(format string, args ...any) error {
-	return newUsageError(fmt.Errorf(format, args...))
+func Usagef(format string, args ...any) error {
+	return NewUsageError(fmt.Errorf(format, args...))
 }
 
-// checkArgs compares the number of arguments with the command's usage line. In that line, [BRACKETS] mark an
+// CheckArgs compares the number of arguments with the command's usage line. In that line, [BRACKETS] mark an
 // optional argument, and ... marks a repeatable one.
-func checkArgs(c *cobra.Command, args []string) error {
+func CheckArgs(c *cobra.Command, args []string) error {
 	names := strings.Fields(c.Use)[1:]
 	required, repeated := 0, false
 	for _, name := range names {
@@ -40,17 +43,17 @@ func checkArgs(c *cobra.Command, args []string) error {
 	usage := "usage: " + c.CommandPath() + strings.TrimPrefix(c.Use, c.Name())
 	switch {
 	case len(args) < required:
-		return usagef("missing %s; %s", joinWords(names[len(args):required], "and"), usage)
+		return Usagef("missing %s; %s", JoinWords(names[len(args):required], "and"), usage)
 	case len(args) > 0 && len(names) == 0 && c.HasSubCommands():
 		return withArgumentAdvice(c, needSubcommand(c, args))
 	case len(args) > len(names) && !repeated:
-		return withArgumentAdvice(c, usagef("unexpected argument %q; %s", args[len(names)], usage))
+		return withArgumentAdvice(c, Usagef("unexpected argument %q; %s", args[len(names)], usage))
 	}
 	return nil
 }
 
-// newParentCommand makes a command that only groups others.
-func newParentCommand(name, short, long string, commands ...*cobra.Command) *cobra.Command {
+// NewParentCommand makes a command that only groups others.
+func NewParentCommand(name, short, long string, commands ...*cobra.Command) *cobra.Command {
 	parent := &cobra.Command{Use: name, Short: short, Long: long, Args: cobra.ArbitraryArgs, RunE: needSubcommand}
 	parent.AddCommand(commands...)
 	return parent
@@ -63,13 +66,13 @@ func needSubcommand(c *cobra.Command, args []string) error {
 		names = append(names, sub.Name())
 	}
 	if len(args) > 0 {
-		return usagef("unknown command %q: want %s %s", args[0], c.CommandPath(), joinWords(names, "or"))
+		return Usagef("unknown command %q: want %s %s", args[0], c.CommandPath(), JoinWords(names, "or"))
 	}
-	return usagef("missing subcommand: want %s %s", c.CommandPath(), joinWords(names, "or"))
+	return Usagef("missing subcommand: want %s %s", c.CommandPath(), JoinWords(names, "or"))
 }
 
-// joinWords joins words with commas, and puts the conjunction before the last one.
-func joinWords(words []string, conjunction string) string {
+// JoinWords joins words with commas, and puts the conjunction before the last one.
+func JoinWords(words []string, conjunction string) string {
 	if len(words) < 2 {
 		return strings.Join(words, "")
 	}
@@ -80,34 +83,34 @@ func joinWords(words []string, conjunction string) string {
 // negativeNumberError matches the error for a negative number that was parsed as a flag.
 var negativeNumberError = regexp.MustCompile(`^unknown shorthand flag: '\d' in (-.*)`)
 
-// flagError rewords an error of the flag parser.
-func flagError(c *cobra.Command, err error) error {
+// FlagError rewords an error of the flag parser.
+func FlagError(c *cobra.Command, err error) error {
 	var invalid *pflag.InvalidValueError
 	var missing *pflag.ValueRequiredError
 	switch {
 	case errors.As(err, &invalid) && invalid.GetFlag().Value.Type() == "duration" && daysOrWeeks.MatchString(invalid.GetValue()):
-		return usagef("--%s %q: want hours, such as 48h for two days", invalid.GetFlag().Name, invalid.GetValue())
+		return Usagef("--%s %q: want hours, such as 48h for two days", invalid.GetFlag().Name, invalid.GetValue())
 	case errors.As(err, &invalid):
-		return usagef("--%s %q: want %s", invalid.GetFlag().Name, invalid.GetValue(), wantedValue(invalid.GetFlag().Value.Type()))
+		return Usagef("--%s %q: want %s", invalid.GetFlag().Name, invalid.GetValue(), WantedValue(invalid.GetFlag().Value.Type()))
 	case errors.As(err, &missing):
-		return usagef("--%s needs a value", missing.GetFlag().Name)
+		return Usagef("--%s needs a value", missing.GetFlag().Name)
 	}
 	if name, isUnknown := strings.CutPrefix(err.Error(), "unknown flag: --"); isUnknown {
 		if meant := guessFlags(c, name); len(meant) > 0 {
-			return usagef("%v: did you mean %s?", err, joinWords(meant, "or"))
+			return Usagef("%v: did you mean %s?", err, JoinWords(meant, "or"))
 		}
 	}
 	if match := negativeNumberError.FindStringSubmatch(err.Error()); match != nil {
-		return usagef("%s was read as a flag: write -- before a negative number, such as -- %[1]s", match[1])
+		return Usagef("%s was read as a flag: write -- before a negative number, such as -- %[1]s", match[1])
 	}
-	return newUsageError(err)
+	return NewUsageError(err)
 }
 
 // daysOrWeeks matches durations in units that flags do not take.
 var daysOrWeeks = regexp.MustCompile(`^[0-9.]+[dw]`)
 
-// wantedValue describes the valid values of a flag type.
-func wantedValue(flagType string) string {
+// WantedValue describes the valid values of a flag type.
+func WantedValue(flagType string) string {
 	switch flagType {
 	case "duration":
 		return "a duration such as 500ms, 30s or 5m"
@@ -136,21 +139,21 @@ var (
 	exclusiveFlags = regexp.MustCompile(`^if any flags in the group .*; \[(.*)\] were all set$`)
 )
 
-// cobraUsage returns the text of err, and whether it is one of cobra's errors about the command line. It rewords
+// CobraUsage returns the text of err, and whether it is one of cobra's errors about the command line. It rewords
 // those errors.
-func cobraUsage(err error) (text string, isUsage bool) {
+func CobraUsage(err error) (text string, isUsage bool) {
 	text = admin.OneLine(err)
 	if match := unknownCommand.FindStringSubmatch(text); match != nil {
 		if match[2] == "" {
 			return match[1], true
 		}
-		return match[1] + ": did you mean " + joinWords(strings.Fields(match[2]), "or") + "?", true
+		return match[1] + ": did you mean " + JoinWords(strings.Fields(match[2]), "or") + "?", true
 	}
 	if match := missingFlags.FindStringSubmatch(text); match != nil {
-		return "missing " + joinWords(flagNames(strings.Split(strings.ReplaceAll(match[1], `"`, ""), ", ")), "and"), true
+		return "missing " + JoinWords(flagNames(strings.Split(strings.ReplaceAll(match[1], `"`, ""), ", ")), "and"), true
 	}
 	if match := exclusiveFlags.FindStringSubmatch(text); match != nil {
-		return joinWords(flagNames(strings.Fields(match[1])), "and") + " cannot be used together", true
+		return JoinWords(flagNames(strings.Fields(match[1])), "and") + " cannot be used together", true
 	}
 	return text, false
 }
@@ -162,14 +165,14 @@ func flagNames(names []string) []string {
 	return names
 }
 
-// takesDashes is the annotation of a command whose arguments may begin with a dash, such as the rule -@dangerous.
-const takesDashes = "takes-dashes"
+// TakesDashes is the annotation of a command whose arguments may begin with a dash, such as the rule -@dangerous.
+const TakesDashes = "takes-dashes"
 
-// flagsFirst rewrites the command line of a takesDashes command as "flags -- arguments". Only -h, -o and words that
+// FlagsFirst rewrites the command line of a TakesDashes command as "flags -- arguments". Only -h, -o and words that
 // begin with two dashes count as flags. Other command lines are returned unchanged.
-func flagsFirst(root *cobra.Command, line []string) []string {
+func FlagsFirst(root *cobra.Command, line []string) []string {
 	c, rest, err := root.Find(line)
-	if err != nil || c.Annotations[takesDashes] == "" {
+	if err != nil || c.Annotations[TakesDashes] == "" {
 		return line
 	}
 	var flags, args []string
@@ -194,4 +197,37 @@ func flagsFirst(root *cobra.Command, line []string) []string {
 		}
 	}
 	return slices.Concat(strings.Fields(c.CommandPath())[1:], flags, []string{"--"}, args)
+}
+
+// UsageStatusEnv is the environment variable that replaces the exit status 2 of a usage error with one from 3 to 255.
+// Go also exits with 2 after a panic or a fatal error. A service manager needs to tell the two apart, so that it
+// restarts a crashed node but not a misconfigured one.
+const UsageStatusEnv = "FLOTILLA_USAGE_STATUS"
+
+// UsageStatus returns the status that UsageStatusEnv names, or 0 if it names no valid one.
+func UsageStatus() int {
+	status, err := strconv.ParseUint(os.Getenv(UsageStatusEnv), 10, 8)
+	if err != nil || status < 3 {
+		return 0
+	}
+	return int(status)
+}
+
+// ErrSilent makes the command exit with status 1 and print nothing more.
+var ErrSilent = errors.New("failed")
+
+// CheckNotNegative returns a usage error if a flag's duration is negative.
+func CheckNotNegative(flag string, d time.Duration) error {
+	if d < 0 {
+		return Usagef("%s %s: want 0 or more", flag, d)
+	}
+	return nil
+}
+
+func ParseNumber(argName, text string) (uint64, error) {
+	n, err := strconv.ParseUint(text, 10, 64)
+	if err != nil {
+		return 0, Usagef("%s %q: want a number", argName, text)
+	}
+	return n, nil
 }

@@ -1,0 +1,158 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
+	"github.com/flotilla-kv/flotilla/internal/ops/goal"
+)
+
+// An order is a command that changes the cluster. All orders take --wait and -o json; see AsOrder.
+
+// OrderJSON is what an order prints with -o json. The fields that do not apply to it are left out.
+type OrderJSON struct {
+	// Order is the name of the command, such as "shard move".
+	Order string     `json:"order"`
+	State OrderState `json:"state"`
+	// Message is the text that the command prints without -o json.
+	Message string `json:"message"`
+	// Error says why the wait has failed.
+	Error  string   `json:"error,omitempty"`
+	Config uint64   `json:"config,omitempty"`
+	Move   uint64   `json:"move,omitempty"`
+	Shards []uint64 `json:"shards,omitempty"`
+	Groups []uint64 `json:"groups,omitempty"`
+	Nodes  []uint64 `json:"nodes,omitempty"`
+	// Until is when a pause, a cancellation or a maintenance ends by itself.
+	Until string `json:"until,omitempty"`
+	// Forecast is the result of --dry-run.
+	Forecast *ForesightJSON `json:"forecast,omitempty"`
+}
+
+type OrderState string
+
+const (
+	OrderDryRun OrderState = "dry-run"
+	// OrderRecorded means that the cluster has accepted the order, and that the command has not waited for its goal.
+	OrderRecorded OrderState = "recorded"
+	OrderDone     OrderState = "done"
+	OrderFailed   OrderState = "failed"
+)
+
+// orderOutcome is what the RunE of an order leaves for AsOrder.
+type orderOutcome struct {
+	OrderJSON
+	// Await waits for the goal of the order. It is nil if the order has reached its goal already.
+	Await func(ctx context.Context, stderr io.Writer) error
+}
+
+// Pursue makes --wait wait for a goal.
+func (g *Globals) Pursue(target goal.Goal) {
+	g.Order.Await = func(ctx context.Context, stderr io.Writer) error { return AwaitGoal(ctx, g, target, stderr) }
+}
+
+// AlwaysWaits is the argument of AsOrder for an order that returns only when it has reached its goal.
+const AlwaysWaits = ""
+
+// AsOrder adds --wait and -o json to a command whose RunE gives an order, prints a text, and fills in g.Order. The
+// argument waitsUntil completes the help of --wait. A command that has its own -o json keeps it.
+func AsOrder(g *Globals, command *cobra.Command, waitsUntil string) *cobra.Command {
+	flags, give := command.Flags(), command.RunE
+	var timeout time.Duration
+	usage := "accepted as by all orders: this one is complete when the command returns"
+	if waitsUntil != AlwaysWaits {
+		usage = "return only when " + waitsUntil + "; fail if that is undone or cannot be reached"
+		flags.DurationVar(&timeout, "timeout", 0, "with --wait, give up after this time (0 means never)")
+	}
+	wait := flags.Bool("wait", false, usage)
+	hasOwnJSON := flags.Lookup("output") != nil
+	if !hasOwnJSON {
+		g.AddOutputFlag(command)
+	}
+	command.RunE = func(c *cobra.Command, args []string) error {
+		if timeout < 0 || (timeout > 0 && !*wait) {
+			return Usagef("--timeout %v: want a positive duration, together with --wait", timeout)
+		}
+		out, printsJSON := c.OutOrStdout(), g.Output == "json" && !hasOwnJSON
+		var text strings.Builder
+		if printsJSON {
+			c.SetOut(&text)
+		}
+		if err := give(c, args); err != nil {
+			fmt.Fprint(c.ErrOrStderr(), text.String())
+			return err
+		}
+		err := g.Order.finish(c, *wait, timeout)
+		if !printsJSON {
+			return err
+		}
+		g.Order.Order, g.Order.Message = strings.TrimPrefix(c.CommandPath(), c.Root().Name()+" "), strings.TrimSpace(text.String())
+		if writeErr := WriteJSON(out, g.Order.OrderJSON); err == nil {
+			return writeErr
+		}
+		return err
+	}
+	return command
+}
+
+// finish waits for the goal if that is wanted, and sets the state of the order.
+func (o *orderOutcome) finish(c *cobra.Command, wait bool, timeout time.Duration) error {
+	switch isDryRun, _ := c.Flags().GetBool("dry-run"); {
+	case isDryRun:
+		o.State = OrderDryRun
+		return nil
+	case o.Await == nil:
+		o.State = OrderDone
+		return nil
+	case !wait:
+		o.State = OrderRecorded
+		return nil
+	}
+	ctx := c.Context()
+	if timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, timeout)
+		defer cancel()
+	}
+	err := o.Await(ctx, c.ErrOrStderr())
+	o.State = OrderDone
+	if err != nil {
+		o.State, o.Error = OrderFailed, admin.OneLine(err)
+	}
+	return err
+}
+
+// AwaitGoal waits for a goal, and shows the progress on stderr.
+func AwaitGoal(ctx context.Context, g *Globals, target goal.Goal, stderr io.Writer) error {
+	view := &GoalView{WaitView: NewWaitView(stderr)}
+	defer view.Clear()
+	reached, err := goal.Await(ctx, &g.Cluster, target, view)
+	if err == nil {
+		view.PrintLine(reached)
+	}
+	return err
+}
+
+// GoalView implements goal.View.
+type GoalView struct {
+	*WaitView
+	// total is the most that was ever left to do.
+	total int
+}
+
+func (v *GoalView) Update(p goal.Progress, status *flotillav1.ClusterStatus) {
+	if status != nil {
+		v.update(status)
+	}
+	v.total = max(v.total, p.Left)
+	v.Draw(BarText(int64(v.total-p.Left), int64(v.total)) + " " + p.Text)
+}
+
+func (v *GoalView) Note(text string) { v.PrintLine(text) }
