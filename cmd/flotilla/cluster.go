@@ -11,6 +11,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/runcmd"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -143,7 +144,7 @@ config takes effect gradually, as the shards move to their new groups: see
 	return cli.NewParentCommand("config", "Show configs, and recover a lost config group",
 		`Show which shards are assigned to which group, and recover the config group
 after most of its nodes were lost for good.`,
-		show, newRecoverConfigCommand())
+		show, runcmd.NewRecoverConfigCommand())
 }
 
 func printConfig(out io.Writer, config *flotillav1.Config) error {

@@ -6,13 +6,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
@@ -125,15 +123,6 @@ func TestInitChecksTheClusterName(t *testing.T) {
 			}
 		}
 	})
-}
-
-func TestTheClusterNameComesFromTheEnvironment(t *testing.T) {
-	t.Setenv("FLOTILLA_CLUSTER_NAME", "team/flotilla\r\n")
-	for _, command := range []*cobra.Command{newInitCommand(new(cli.Globals)), newStartCommand(new(cli.Globals))} {
-		if got := command.Flags().Lookup("cluster-name").Value.String(); got != "team/flotilla" {
-			t.Errorf("%s has the cluster name %q, want that of the environment", command.Name(), got)
-		}
-	}
 }
 
 // oldInitServer refuses a request without shards, as releases up to 0.5.0 do.

@@ -22,6 +22,7 @@ import (
 	"os/signal"
 	"syscall"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/runcmd"
 	"github.com/flotilla-kv/flotilla/internal/ops/logqueue"
 )
 
@@ -34,7 +35,7 @@ func main() {
 		relaxTimers()
 		signal.Ignore(syscall.SIGPIPE) // The reader of the log may go away.
 		out := logqueue.Open(os.Stdout, os.Stderr)
-		captureLibraries(out.Stderr)
+		runcmd.CaptureLibraries(out.Stderr)
 		stdout, stderr, finish = out.Stdout, out.Stderr, out.Finish
 	}
 	stopSignals := []os.Signal{os.Interrupt, syscall.SIGTERM}
@@ -46,4 +47,10 @@ func main() {
 	code := run(ctx, os.Args[1:], os.Stdin, stdout, stderr)
 	finish()
 	os.Exit(exitStatus(code))
+}
+
+// isServer reports whether a command line runs nodes.
+func isServer(args []string) bool {
+	c, _, err := newRootCommand().Find(args)
+	return err == nil && (c.CommandPath() == "flotilla start" || c.CommandPath() == "flotilla dev")
 }

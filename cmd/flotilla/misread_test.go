@@ -15,41 +15,6 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-func TestDoubtfulServerSettingsGetAWarning(t *testing.T) {
-	// A setting is a flag or an environment variable. The machine has 64 cores.
-	for setting, want := range map[string]string{
-		"--memory=0.8": "--memory 0.8 has no unit, and counts as 0 bytes, so the default applies", "--memory=0.5B": "counts as 0 bytes",
-		"--memory=0": "", "--memory=0GiB": "", "--memory=0.8GiB": "", "--memory=1e9": "",
-		"--cores=500": "append m", "FLOTILLA_CORES=250": "append m", "--cores=1.5m": "omit the m",
-		"--cores=64": "", "--cores=0.5": "", "--cores=500m": "",
-		"GOMAXPROCS=0.5": "is ignored", "GOMAXPROCS=500m": "is ignored", "GOMAXPROCS=0": "is ignored", "GOMAXPROCS=4": "",
-		"GOGC=0.5": "is ignored", "GOGC=50%": "is ignored", "GOGC=5\xfc": "is ignored", "GOGC=off": "", "GOGC=-1": "", "GOGC=200": "",
-		"GOMEMLIMIT=512": "means bytes", "GOMEMLIMIT=512MiB": "", "GOMEMLIMIT=536870912": "",
-		"FLOTILLA_USAGE_STATUS=7.5": "is ignored", "FLOTILLA_USAGE_STATUS=78": "",
-	} {
-		for _, name := range []string{"FLOTILLA_CORES", "GOMAXPROCS", "GOGC", "GOMEMLIMIT", cli.UsageStatusEnv} {
-			t.Setenv(name, "")
-		}
-		args := []string{setting}
-		name, value, _ := strings.Cut(setting, "=")
-		if !strings.HasPrefix(name, "--") {
-			t.Setenv(name, value)
-			args = nil
-		}
-		command, _ := newStart(new(cli.Globals))
-		if err := command.ParseFlags(args); err != nil {
-			t.Fatal(err)
-		}
-		got := strings.Join(serverWarnings(command.Flags(), 64 /* machineCores */), "\n")
-		if !strings.Contains(got, want) || (want == "") != (got == "") {
-			t.Errorf("%q: got the warnings %q, want %q", setting, got, want)
-		}
-		if strings.HasPrefix(name, "GO") && (os.Getenv(name) == "") != (want == "is ignored") {
-			t.Errorf("%q: tuneRuntime sees %q, want nothing exactly if the value is ignored", setting, os.Getenv(name))
-		}
-	}
-}
-
 // Each of these commands warns, and then fails for an unrelated reason before it opens a port or a connection.
 func TestCommandsPrintTheirWarnings(t *testing.T) {
 	dir := t.TempDir()

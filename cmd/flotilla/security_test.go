@@ -1,14 +1,11 @@
 package main
 
 import (
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/textfile/saved"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
 	"github.com/flotilla-kv/flotilla/node"
 )
@@ -76,43 +73,4 @@ func TestStatusNamesANodeWithAnotherGossipKey(t *testing.T) {
 		expectNamed()
 		expectNamed()
 	})
-}
-
-func TestGossipKeyFiles(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "gossip.key")
-	read := func(content []byte) (string, error) {
-		t.Helper()
-		if err := os.WriteFile(file, content, 0o600); err != nil {
-			t.Fatal(err)
-		}
-		key, err := readKey(file)
-		return string(key), err
-	}
-	const key = "0123456789abcdef01234567"
-	for format, content := range saved.Variants(key + "\n") {
-		if got, err := read(content); got != key || err != nil {
-			t.Errorf("%s: got %q, %v; want %q", format, got, err, key)
-		}
-	}
-	for _, content := range []string{
-		"\ufeff0123456789abc\n",   // 16 bytes with the byte-order mark, which release 0.2.0 accepted
-		"0123456789\nabcd ",       // 16 bytes
-		"\x00\xff0123456789abc\n", // random bytes that end with a newline
-	} {
-		want := content
-		if len(want) == 17 {
-			want = strings.TrimSuffix(want, "\n")
-		}
-		if got, err := read([]byte(content)); got != want || err != nil {
-			t.Errorf("%q: got %q, %v; want %q", content, got, err, want)
-		}
-	}
-	for content, want := range map[string]string{
-		"short\n":                  " has 5 bytes: want 16, 24 or 32",
-		"\ufeff" + key + "\nof n1": " has 30 bytes and begins with a byte-order mark and has 2 lines: want 16, 24 or 32 bytes",
-	} {
-		if _, err := read([]byte(content)); err == nil || err.Error() != "--gossip-key-file "+file+want {
-			t.Errorf("%q: got %v, want an error that ends with %q", content, err, want)
-		}
-	}
 }

@@ -55,7 +55,7 @@ var otherTextMatches = map[string][]string{
 	},
 	"the text is a command, a header, a format string or a part of a file": {
 		"cmd/flotilla/internal/cli/guess.go:withArguments",
-		"cmd/flotilla/runtime.go:isServer",
+		"cmd/flotilla/main.go:isServer",
 		"internal/base/disk/format.go:readFormat",
 		"internal/base/disk/names.go:ReadContents",
 		"internal/base/phrase/numbers.go:beforeNode",

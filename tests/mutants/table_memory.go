@@ -85,7 +85,7 @@ func memoryMutants() []*mutant {
 		{
 			name:    "memory-without-a-unit-is-silent",
 			breaks:  "--memory 0.8 gets a warning",
-			changes: in("cmd/flotilla/start.go", "warnOfServerSettings(s.options.Logger, c.Flags())", ""),
+			changes: in("cmd/flotilla/internal/runcmd/start.go", "warnOfServerSettings(s.options.Logger, c.Flags())", ""),
 			killers: by("./cmd/flotilla", "TestCommandsPrintTheirWarnings"),
 		},
 	}

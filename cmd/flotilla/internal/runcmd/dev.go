@@ -1,4 +1,4 @@
-package main
+package runcmd
 
 import (
 	"context"
@@ -21,7 +21,7 @@ type devOptions struct {
 	log      logFlags
 }
 
-func newDevCommand(g *cli.Globals) *cobra.Command {
+func NewDevCommand(g *cli.Globals) *cobra.Command {
 	var o devOptions
 	command := &cobra.Command{
 		Use:   "dev",

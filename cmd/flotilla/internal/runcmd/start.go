@@ -1,4 +1,4 @@
-package main
+package runcmd
 
 import (
 	"errors"
@@ -20,7 +20,7 @@ import (
 	"github.com/flotilla-kv/flotilla/node"
 )
 
-func newStartCommand(g *cli.Globals) *cobra.Command {
+func NewStartCommand(g *cli.Globals) *cobra.Command {
 	command, _ := newStart(g)
 	return command
 }

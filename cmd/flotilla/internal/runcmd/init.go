@@ -1,4 +1,4 @@
-package main
+package runcmd
 
 import (
 	"context"
@@ -24,7 +24,7 @@ const membersMax = 9
 const fullGroupsWarning = "a group with 9 replicas cannot replace one, so the cluster cannot drain a node or " +
 	"rebuild a lost one; to allow that, run: flotilla settings set replicas 7"
 
-func newInitCommand(g *cli.Globals) *cobra.Command {
+func NewInitCommand(g *cli.Globals) *cobra.Command {
 	request := new(flotillav1.InitRequest)
 	var replaceAfter, timeout time.Duration
 	var wait bool

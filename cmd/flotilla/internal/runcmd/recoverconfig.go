@@ -1,4 +1,4 @@
-package main
+package runcmd
 
 import (
 	"errors"
@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-func newRecoverConfigCommand() *cobra.Command {
+func NewRecoverConfigCommand() *cobra.Command {
 	command := &cobra.Command{
 		Use:   "recover",
 		Short: "Force a config group that has permanently lost its majority back into service",

@@ -1,4 +1,4 @@
-package main
+package runcmd
 
 import (
 	"cmp"
@@ -26,12 +26,6 @@ import (
 // running goroutines) until the runtime takes it back. The log and the store each sync from at most one thread at a
 // time.
 const diskProcs = 2
-
-// isServer reports whether a command line runs nodes.
-func isServer(args []string) bool {
-	c, _, err := newRootCommand().Find(args)
-	return err == nil && (c.CommandPath() == "flotilla start" || c.CommandPath() == "flotilla dev")
-}
 
 // runtimeTuner adapts the Go runtime to the limits of the process. Settings in the environment take precedence.
 type runtimeTuner struct {

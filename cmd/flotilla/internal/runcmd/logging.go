@@ -1,4 +1,4 @@
-package main
+package runcmd
 
 import (
 	"io"
@@ -51,9 +51,9 @@ func plainErrors(_ []string, a slog.Attr) slog.Attr {
 	return a
 }
 
-// captureLibraries redirects the output of libraries to w. By default they write directly to
+// CaptureLibraries redirects the output of libraries to w. By default they write directly to
 // stderr, and a server must never block on that.
-func captureLibraries(w io.Writer) {
+func CaptureLibraries(w io.Writer) {
 	log.SetOutput(w)
 	infoLog, warningLog, errorLog := io.Discard, io.Discard, io.Discard // Each writer also receives the more severe messages.
 	switch strings.ToLower(os.Getenv("GRPC_GO_LOG_SEVERITY_LEVEL")) {
