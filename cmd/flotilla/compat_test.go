@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/datacmd"
 	"github.com/flotilla-kv/flotilla/internal/ops/bench"
 	"github.com/flotilla-kv/flotilla/internal/ops/partitions"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -83,7 +84,7 @@ func TestJSONCompat(t *testing.T) {
 		"etcd list":             []etcdJSON{},
 		"events":                []report.Event{},
 		"explain":               report.Explanation{},
-		"get":                   itemJSON{},
+		"get":                   datacmd.ItemJSON{},
 		"group list":            []cli.GroupJSON{},
 		"move list":             []cli.MoveJSON{},
 		"move list --queue":     []copyJSON{},
@@ -91,7 +92,7 @@ func TestJSONCompat(t *testing.T) {
 		"partitions show":       partitions.Status{},
 		"partitions show --key": keyPartitionJSON{},
 		"plan":                  cli.ForesightJSON{},
-		"scan":                  itemJSON{},
+		"scan":                  datacmd.ItemJSON{},
 		"shard list":            []listedShardJSON{},
 		"shard move":            cli.OrderJSON{},
 		"shard list --hot":      []hotShardJSON{},
@@ -102,7 +103,7 @@ func TestJSONCompat(t *testing.T) {
 		"status":                cli.StatusJSON{},
 		"upgrade status":        upgradeJSON{},
 		"version":               cli.VersionJSON{},
-		"watch":                 changeJSON{},
+		"watch":                 datacmd.ChangeJSON{},
 	} {
 		addJSON(offers, "flotilla "+command+" -o json: $", reflect.TypeOf(printed), nil)
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/datacmd"
 )
 
 // TestTheKeysOfALostOwnerCanBeFound follows the steps of docs/runbooks/recovery.md. The shard of an owner is random, so there are
@@ -42,7 +43,7 @@ func TestTheKeysOfALostOwnerCanBeFound(t *testing.T) {
 		kv.Close()
 		time.Sleep(ttl + time.Second)
 		for line := range strings.Lines(c.expect("scan --keys-only -o json", exitOK, `"owned":true`)) {
-			var item itemJSON
+			var item datacmd.ItemJSON
 			c.noError(json.Unmarshal([]byte(line), &item))
 			if isOfLostOwner := owners[item.Key] != nil; item.Owned != isOfLostOwner {
 				t.Errorf("got %s, want owned to be %v", line, isOfLostOwner)

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/datacmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/runcmd"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 )
@@ -98,7 +99,7 @@ once.`,
 		root.AddCommand(commands...)
 	}
 	add("run", "Run a cluster:", runcmd.NewDevCommand(g), runcmd.NewStartCommand(g), runcmd.NewInitCommand(g))
-	add("data", "Read and write keys:", newDataCommands(g)...)
+	add("data", "Read and write keys:", datacmd.NewDataCommands(g)...)
 	add("services", "Operate services that use the cluster:", newPartitionsCommand(g))
 	add("inspect", "Inspect the cluster:", newStatusCommand(g), newEventsCommand(g), newExplainCommand(g), newPlanCommand(g), newSlowCommand(g), newTopCommand(g),
 		newUsageCommand(g), newDebugCommand(g))

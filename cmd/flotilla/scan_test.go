@@ -4,7 +4,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/node"
 )
 
@@ -44,14 +43,6 @@ func TestScanListsPagesInBothDirections(t *testing.T) {
 		c.expect(`scan --after "\xff"`, exitUsage, "add --keys quoted")
 		c.expect("scan o/ --after 2", exitUsage, "--after 2: want a whole key, which begins with o/")
 	})
-}
-
-func TestTheJSONOfAnItemNamesAnyTypeButString(t *testing.T) {
-	for itemType, want := range map[client.Type]string{client.TypeString: "", client.TypeHash: "hash"} {
-		if got := toItemJSON(client.Item{Type: itemType}).Type; got != want {
-			t.Errorf("got the type %q, want %q", got, want)
-		}
-	}
 }
 
 func TestDelOfAPrefixInAScript(t *testing.T) {

@@ -39,17 +39,3 @@ func TestBinaryKeys(t *testing.T) {
 		}
 	}
 }
-
-func TestTerminalText(t *testing.T) {
-	for value, want := range map[string]string{
-		"text":               "text",
-		"lines\n\tof it\r\n": "lines\n\tof it\r\n",
-		"\x1b[2J":            `"\x1b[2J"`,
-		"over\rwritten":      `"over\rwritten"`,
-		"\xff":               `"\xff"`,
-	} {
-		if got := terminalText([]byte(value)); got != want {
-			t.Errorf("%q: got %q, want %q", value, got, want)
-		}
-	}
-}

@@ -1,4 +1,4 @@
-package main
+package datacmd
 
 import (
 	"context"
@@ -58,16 +58,16 @@ func (d *dataFlags) withClient(cmd *cobra.Command, work func(context.Context, *c
 	})
 }
 
-func newDataCommands(g *cli.Globals) []*cobra.Command {
+func NewDataCommands(g *cli.Globals) []*cobra.Command {
 	return []*cobra.Command{
 		newGetCommand(g), newPutCommand(g), newDelCommand(g), newCasCommand(g),
 		newIncrCommand(g), newScanCommand(g), newTxnCommand(g), newWatchCommand(g),
 	}
 }
 
-// itemJSON is a key and its value as get and scan print them. If the value is not valid
+// ItemJSON is a key and its value as get and scan print them. If the value is not valid
 // UTF-8, Value is base64 and Encoding says so.
-type itemJSON struct {
+type ItemJSON struct {
 	Key       string `json:"key"`
 	KeyBase64 string `json:"key_base64,omitempty"`
 	Value     string `json:"value"`
@@ -80,8 +80,8 @@ type itemJSON struct {
 	Owned bool `json:"owned,omitempty"`
 }
 
-func toItemJSON(item client.Item) itemJSON {
-	j := itemJSON{Key: item.Key, KeyBase64: cli.Base64IfBinary(item.Key), Value: string(item.Value), Encoding: "utf-8", Version: item.Version}
+func toItemJSON(item client.Item) ItemJSON {
+	j := ItemJSON{Key: item.Key, KeyBase64: cli.Base64IfBinary(item.Key), Value: string(item.Value), Encoding: "utf-8", Version: item.Version}
 	if !utf8.Valid(item.Value) {
 		j.Value, j.Encoding = base64.StdEncoding.EncodeToString(item.Value), "base64"
 	}

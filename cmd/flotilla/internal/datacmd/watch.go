@@ -1,4 +1,4 @@
-package main
+package datacmd
 
 import (
 	"context"
@@ -17,8 +17,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-// changeJSON is one line of watch. Fields that an event does not have are empty.
-type changeJSON struct {
+// ChangeJSON is one line of watch. Fields that an event does not have are empty.
+type ChangeJSON struct {
 	Kind      string `json:"kind"`
 	Shard     int    `json:"shard"`
 	Version   uint64 `json:"version"`
@@ -39,8 +39,8 @@ type changeJSON struct {
 	Token string `json:"token"`
 }
 
-func toChangeJSON(e client.Event) changeJSON {
-	j := changeJSON{Kind: e.Kind.String(), Shard: e.Shard, Version: e.Version, Key: e.Key, Value: string(e.Value), Encoding: "utf-8", End: e.End, Prefix: e.Prefix,
+func toChangeJSON(e client.Event) ChangeJSON {
+	j := ChangeJSON{Kind: e.Kind.String(), Shard: e.Shard, Version: e.Version, Key: e.Key, Value: string(e.Value), Encoding: "utf-8", End: e.End, Prefix: e.Prefix,
 		KeyBase64: cli.Base64IfBinary(e.Key), EndBase64: cli.Base64IfBinary(e.End), PrefixBase64: cli.Base64IfBinary(e.Prefix)}
 	if !utf8.Valid(e.Value) {
 		j.Value, j.Encoding = base64.StdEncoding.EncodeToString(e.Value), "base64"
