@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/datacmd"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/usercmd"
 	"github.com/flotilla-kv/flotilla/internal/ops/bench"
 	"github.com/flotilla-kv/flotilla/internal/ops/partitions"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -67,12 +68,12 @@ func addCommand(offers compat.Offers, c *cobra.Command) {
 func TestJSONCompat(t *testing.T) {
 	offers := make(compat.Offers)
 	for command, printed := range map[string]any{
-		"access status":         accessJSON{},
-		"explain access":        verdictJSON{},
-		"user delete":           deletedJSON{},
-		"user get":              userJSON{},
-		"user list":             []userJSON{},
-		"user set":              usersSetJSON{},
+		"access status":         usercmd.AccessJSON{},
+		"explain access":        usercmd.VerdictJSON{},
+		"user delete":           usercmd.DeletedJSON{},
+		"user get":              usercmd.UserJSON{},
+		"user list":             []usercmd.UserJSON{},
+		"user set":              usercmd.UsersSetJSON{},
 		"backup create":         contentsJSON{},
 		"backup list":           backupsJSON{},
 		"backup verify":         contentsJSON{},
@@ -81,7 +82,7 @@ func TestJSONCompat(t *testing.T) {
 		"bench --during-moves":  bench.MovesResult{},
 		"check":                 checkJSON{},
 		"config show":           cli.ConfigJSON{},
-		"etcd list":             []etcdJSON{},
+		"etcd list":             []usercmd.EtcdJSON{},
 		"events":                []report.Event{},
 		"explain":               report.Explanation{},
 		"get":                   datacmd.ItemJSON{},

@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/serve"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/usercmd"
 	"github.com/flotilla-kv/flotilla/internal/etcd/snapshot"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
@@ -94,7 +95,7 @@ func (e *etcdNode) expect(line string, wantCode int, wants ...string) (out strin
 	return out
 }
 
-func (e *etcdNode) list() (etcds []etcdJSON) {
+func (e *etcdNode) list() (etcds []usercmd.EtcdJSON) {
 	e.t.Helper()
 	e.must(json.Unmarshal([]byte(e.expect("etcd list -o json", exitOK, "[")), &etcds))
 	return etcds
@@ -127,7 +128,7 @@ func TestEtcdCommands(t *testing.T) {
 	var placement cli.LocateJSON
 	e.must(json.Unmarshal([]byte(e.expect("shard locate etcd:{a} -o json", exitOK)), &placement))
 	etcds := e.list()
-	want := etcdJSON{Name: "a", Revision: 2, Keys: 1, Bytes: etcds[0].Bytes, Shard: uint64(placement.Shard), Group: uint64(placement.Group),
+	want := usercmd.EtcdJSON{Name: "a", Revision: 2, Keys: 1, Bytes: etcds[0].Bytes, Shard: uint64(placement.Shard), Group: uint64(placement.Group),
 		MaxBytes: 1 << 20, MaxRequestBytes: 1 << 10, MaxWatches: 7, MaxRate: 5, ProgressIntervalMs: 1000, MaxTxnOps: 128}
 	if len(etcds) != 3 || etcds[0] != want {
 		t.Errorf("got %+v; want three, and first %+v", etcds, want)
@@ -144,12 +145,12 @@ func TestEtcdCommands(t *testing.T) {
 	e.expect("etcd delete a a-1 --accept-loss", exitOK, "deleted 2")
 
 	createMany := "etcd create"
-	for i := range 3 * concurrentEtcdsMax {
+	for i := range 3 * usercmd.ConcurrentEtcdsMax {
 		createMany += fmt.Sprint(" e", i)
 	}
 	e.expect(createMany, exitOK, "and 91 more")
-	if len(e.list()) != 3*concurrentEtcdsMax {
-		t.Errorf("got %v, want all created etcds", namesOf(e.list()))
+	if len(e.list()) != 3*usercmd.ConcurrentEtcdsMax {
+		t.Errorf("got %v, want all created etcds", usercmd.NamesOf(e.list()))
 	}
 
 	e.expect("user set default -flushall", exitOK)

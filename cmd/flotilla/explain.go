@@ -11,6 +11,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/usercmd"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
@@ -38,7 +39,7 @@ decisions.`,
 		return admin.Call(ctx, &g.Cluster, flotillav1.ClusterClient.Explain, r)
 	}, report.ToExplanation, printExplanation)
 	command.Args = checkExplainArgs
-	command.AddCommand(newExplainAccessCommand(g))
+	command.AddCommand(usercmd.NewExplainAccessCommand(g))
 	return command
 }
 

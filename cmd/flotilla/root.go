@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/datacmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/runcmd"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/usercmd"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 )
 
@@ -103,10 +104,10 @@ once.`,
 	add("services", "Operate services that use the cluster:", newPartitionsCommand(g))
 	add("inspect", "Inspect the cluster:", newStatusCommand(g), newEventsCommand(g), newExplainCommand(g), newPlanCommand(g), newSlowCommand(g), newTopCommand(g),
 		newUsageCommand(g), newDebugCommand(g))
-	add("manage", "Manage and repair the cluster:", newNodeCommand(g), newGroupCommand(g), newShardCommand(g), newMoveCommand(g), newSettingsCommand(g), newConfigCommand(g), newBackupCommand(g), newUpgradeCommand(g), newEtcdCommand(g))
+	add("manage", "Manage and repair the cluster:", newNodeCommand(g), newGroupCommand(g), newShardCommand(g), newMoveCommand(g), newSettingsCommand(g), newConfigCommand(g), newBackupCommand(g), newUpgradeCommand(g), usercmd.NewEtcdCommand(g))
 	add("switch", "Come from Redis, switch to another cluster, or leave:",
 		newImportCommand(g), newFollowCommand(g), newFreezeCommand(g), newTakeOverCommand(g), newExportCommand())
-	add("rights", "Manage users and their rights:", newUserCommand(g), newAccessCommand(g))
+	add("rights", "Manage users and their rights:", usercmd.NewUserCommand(g), usercmd.NewAccessCommand(g))
 	add("measure", "Measure and verify:", newBenchCommand(g), newCheckCommand(g), newVerifyCommand(g))
 	root.AddCommand(newVersionCommand(g))
 	cli.UseDecimalFlags(root)

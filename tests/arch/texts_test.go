@@ -15,7 +15,7 @@ var otherTextMatches = map[string][]string{
 	"the words are those of Go, a library or the system": {
 		"client/grpc.go:readableError",
 		"client/grpc.go:withTLSHint",
-		"cmd/flotilla/etcd.go:withoutCode",
+		"cmd/flotilla/internal/usercmd/etcd.go:withoutCode",
 		"cmd/flotilla/internal/devcluster/startup.go:withPortAdvice",
 		"cmd/flotilla/internal/cli/usage.go:negativeNumberError",
 		"cmd/flotilla/internal/cli/usage.go:FlagError",

@@ -1,4 +1,4 @@
-package main
+package usercmd
 
 import (
 	"context"
@@ -18,7 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/userfile"
 )
 
-func newUserCommand(g *cli.Globals) *cobra.Command {
+func NewUserCommand(g *cli.Globals) *cobra.Command {
 	command := cli.NewParentCommand("user", "Create, change, list and delete users",
 		`Users have the rules of Redis' ACL SETUSER. The same users apply to Redis
 clients, Go clients, these commands and the web page.
@@ -60,7 +60,7 @@ func (us userList) find(name string) (*access.User, error) {
 	return nil, fmt.Errorf("there is no user %q: see flotilla user list", name)
 }
 
-type userJSON struct {
+type UserJSON struct {
 	Name      string `json:"name"`
 	On        bool   `json:"on"`
 	NoPass    bool   `json:"nopass"`
@@ -74,8 +74,8 @@ type userJSON struct {
 	MaxConnections int `json:"max_connections"`
 }
 
-func toUserJSON(u *access.User) userJSON {
-	return userJSON{Name: u.Name, On: u.On, NoPass: u.NoPass, Passwords: len(u.Passwords), Rules: report.ConvertAll(u.Rules(), report.PrintableKey), Unchanged: userfile.IsUnchanged(u),
+func toUserJSON(u *access.User) UserJSON {
+	return UserJSON{Name: u.Name, On: u.On, NoPass: u.NoPass, Passwords: len(u.Passwords), Rules: report.ConvertAll(u.Rules(), report.PrintableKey), Unchanged: userfile.IsUnchanged(u),
 		MaxRate: access.LimitsOf(u).Rate, MaxConnections: access.LimitsOf(u).Connections}
 }
 
@@ -102,11 +102,11 @@ The user default is a comment as long as nobody has changed its rights, so that
 loading the list does not count as a change.`,
 		Example: "  flotilla user list > users.new && mv users.new users.acl",
 	}, func(ctx context.Context, g *cli.Globals, _ []string) (userList, error) { return getUsers(ctx, g) },
-		func(us userList) []userJSON { return report.ConvertAll(us.all, toUserJSON) },
+		func(us userList) []UserJSON { return report.ConvertAll(us.all, toUserJSON) },
 		func(out io.Writer, us userList) error { return userfile.Write(out, us.all...) })
 }
 
-type deletedJSON struct {
+type DeletedJSON struct {
 	Deleted          int      `json:"deleted"`
 	UnconfirmedNodes []string `json:"unconfirmed_nodes,omitempty"`
 }
@@ -137,7 +137,7 @@ func deleteUsers(ctx context.Context, g *cli.Globals, out, stderr io.Writer, nam
 	defer warnUnconfirmed(stderr, response.UnconfirmedNodes)
 	deleted := int(response.Deleted)
 	if g.Output == "json" {
-		err = cli.WriteJSON(out, deletedJSON{deleted, response.UnconfirmedNodes})
+		err = cli.WriteJSON(out, DeletedJSON{deleted, response.UnconfirmedNodes})
 	} else if deleted > 0 {
 		_, err = fmt.Fprintf(out, "deleted %s\n", report.CountWithNoun(deleted, "user"))
 	}

@@ -1,4 +1,4 @@
-package main
+package usercmd
 
 import (
 	"cmp"
@@ -19,7 +19,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/rights"
 )
 
-func newAccessCommand(g *cli.Globals) *cobra.Command {
+func NewAccessCommand(g *cli.Globals) *cobra.Command {
 	status := cli.WithOutput(g, &cobra.Command{
 		Use:   "status",
 		Short: "Show whether rights are enforced, and who is or would be refused",
@@ -30,7 +30,7 @@ Clients are recorded only with TLS: those of the gRPC port, and Redis clients th
 work as default without a password. Their keys are not recorded, so check the
 rules for keys with "flotilla explain access". -o json lists all recorded clients
 and all refusals that the nodes remember.`,
-	}, getAccess, func(a accessJSON) accessJSON { return a }, printAccess)
+	}, getAccess, func(a AccessJSON) AccessJSON { return a }, printAccess)
 	return cli.NewParentCommand("access", "Check and enforce the rights of clients",
 		`The rules of a user apply as soon as it exists. Until rights are enforced, a
 certificate without a user may still do everything.`,
@@ -56,7 +56,7 @@ warning, and changes no rights.`,
 	}
 }
 
-type accessJSON struct {
+type AccessJSON struct {
 	Enforced      bool         `json:"enforced"`
 	TLS           bool         `json:"tls"`
 	ClientsSince  string       `json:"clients_since"`
@@ -91,13 +91,13 @@ type refusalJSON struct {
 	Client       string `json:"client"`
 }
 
-func getAccess(ctx context.Context, g *cli.Globals, _ []string) (accessJSON, error) {
+func getAccess(ctx context.Context, g *cli.Globals, _ []string) (AccessJSON, error) {
 	r, err := admin.CallAccess(ctx, &g.Cluster, flotillav1.AccessClient.GetAccessRecord, &flotillav1.GetAccessRecordRequest{Clients: true})
 	if err != nil {
-		return accessJSON{}, err
+		return AccessJSON{}, err
 	}
 	timeText := func(t time.Time) string { return t.UTC().Format(time.RFC3339) }
-	return accessJSON{
+	return AccessJSON{
 		Enforced: r.Enforced, TLS: r.Tls, ClientsSince: timeText(time.UnixMilli(r.ClientsSinceMs)),
 		SilentNodes: report.ConvertAll(r.SilentNodes, cli.PlainText), Warnings: report.ConvertAll(r.Warnings, cli.PlainText),
 		OutdatedNodes: report.ConvertAll(r.OutdatedNodes, cli.PlainText),
@@ -112,7 +112,7 @@ func getAccess(ctx context.Context, g *cli.Globals, _ []string) (accessJSON, err
 }
 
 // refusedClients returns the clients that are refused if rights are enforced.
-func (a accessJSON) refusedClients() []clientJSON {
+func (a AccessJSON) refusedClients() []clientJSON {
 	return slices.DeleteFunc(slices.Clone(a.Clients), func(c clientJSON) bool { return c.Problem == "" })
 }
 
@@ -137,7 +137,7 @@ func (c clientJSON) usesBackups() bool {
 // refusalsShownMax limits the refusals in the text output.
 const refusalsShownMax = 10
 
-func printAccess(out io.Writer, a accessJSON) error {
+func printAccess(out io.Writer, a AccessJSON) error {
 	switch {
 	case a.Enforced:
 		fmt.Fprintln(out, "rights are enforced: a certificate must be that of a node or a user")
@@ -160,7 +160,7 @@ func printAccess(out io.Writer, a accessJSON) error {
 }
 
 // printClients prints the clients that are or would be refused, and warns if the list may be incomplete.
-func printClients(out io.Writer, a accessJSON) error {
+func printClients(out io.Writer, a AccessJSON) error {
 	refused, verb := a.refusedClients(), "would be refused"
 	if a.Enforced {
 		verb = "would be refused now"

@@ -1,4 +1,4 @@
-package main
+package usercmd
 
 import (
 	"errors"
@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/userfile"
 )
 
-func newExplainAccessCommand(g *cli.Globals) *cobra.Command {
+func NewExplainAccessCommand(g *cli.Globals) *cobra.Command {
 	var database int
 	command := &cobra.Command{
 		Use:   "access USER COMMAND...",
@@ -83,8 +83,8 @@ func parseCall(database int, args []string) (access.Call, error) {
 	return call, cli.NewUsageError(errors.New(report.Printable(err.Error())))
 }
 
-// verdictJSON says whether a user may run a command.
-type verdictJSON struct {
+// VerdictJSON says whether a user may run a command.
+type VerdictJSON struct {
 	User    string `json:"user"`
 	Command string `json:"command"`
 	// Allowed is true if the user is on and its rules allow the command.
@@ -99,8 +99,8 @@ type verdictJSON struct {
 	Facts []string `json:"facts"`
 }
 
-func judgeCall(u *access.User, call access.Call, enforced bool) verdictJSON {
-	v := verdictJSON{User: u.Name, Command: call.Command.Name, On: u.On}
+func judgeCall(u *access.User, call access.Call, enforced bool) VerdictJSON {
+	v := VerdictJSON{User: u.Name, Command: call.Command.Name, On: u.On}
 	switch r := u.Permit(call); {
 	case r != nil:
 		_, v.Missing = r.Missing()
@@ -121,7 +121,7 @@ func judgeCall(u *access.User, call access.Call, enforced bool) verdictJSON {
 	return v
 }
 
-func printVerdict(out io.Writer, v verdictJSON) error {
+func printVerdict(out io.Writer, v VerdictJSON) error {
 	word := "refused"
 	if v.Allowed {
 		word = "allowed"

@@ -1,4 +1,4 @@
-package main
+package usercmd
 
 import (
 	"bytes"
@@ -138,7 +138,7 @@ type userSetter struct {
 	unconfirmed []string
 }
 
-type usersSetJSON struct {
+type UsersSetJSON struct {
 	Users []string `json:"users"`
 	// Password is only set with --generate-password.
 	Password         string   `json:"password"`
@@ -162,7 +162,7 @@ func (s *userSetter) setOne(ctx context.Context, c userfile.Change) error {
 		return err
 	}
 	defer s.warn(ctx, []userfile.Change{c})
-	result := usersSetJSON{Users: []string{c.Name}}
+	result := UsersSetJSON{Users: []string{c.Name}}
 	text := fmt.Sprintf("user %q is set", c.Name)
 	if s.generatePassword {
 		result.Password = passwords[0]
@@ -236,7 +236,7 @@ func (s *userSetter) load(ctx context.Context, stdin io.Reader) error {
 	if len(others) > 0 {
 		text += ", and deleted " + cli.JoinWords(report.ConvertAll(others, report.PrintableKey), "and")
 	}
-	return s.print(usersSetJSON{Users: report.ConvertAll(changes, func(c userfile.Change) string { return c.Name }), Deleted: others}, text)
+	return s.print(UsersSetJSON{Users: report.ConvertAll(changes, func(c userfile.Change) string { return c.Name }), Deleted: others}, text)
 }
 
 // namesMissingIn returns the names of the users that no change names, except that of the user default.
@@ -352,7 +352,7 @@ func (s *userSetter) send(ctx context.Context, c userfile.Change, isLast bool) e
 	return err
 }
 
-func (s *userSetter) print(result usersSetJSON, text string) error {
+func (s *userSetter) print(result UsersSetJSON, text string) error {
 	defer warnUnconfirmed(s.stderr, s.unconfirmed)
 	result.UnconfirmedNodes = s.unconfirmed
 	if s.g.Output == "json" {

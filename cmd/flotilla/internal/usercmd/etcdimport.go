@@ -1,4 +1,4 @@
-package main
+package usercmd
 
 import (
 	"context"
@@ -66,7 +66,7 @@ the etcd is removed again.`,
 			if err != nil {
 				return fmt.Errorf("%s is not imported: %w", path, withoutCode(err))
 			}
-			created := []etcdJSON{toEtcdJSON(c, name, info)}
+			created := []EtcdJSON{toEtcdJSON(c, name, info)}
 			if g.Output == "json" {
 				err = cli.WriteJSON(out, created)
 			} else {

@@ -1,4 +1,4 @@
-package main
+package usercmd
 
 import (
 	"context"
@@ -25,7 +25,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/userfile"
 )
 
-func newEtcdCommand(g *cli.Globals) *cobra.Command {
+func NewEtcdCommand(g *cli.Globals) *cobra.Command {
 	return cli.NewParentCommand("etcd", "Create, list, change, import and delete virtual etcds",
 		`A virtual etcd behaves like an etcd cluster of its own, and lives in one shard.
 Clients reach it at the nodes that have --etcd-listen. The first label of the host
@@ -75,17 +75,17 @@ func etcdNames(args []string) ([]string, error) {
 	return slices.Compact(slices.Sorted(slices.Values(args))), nil
 }
 
-// concurrentEtcdsMax limits the number of virtual etcds that a command calls concurrently.
-const concurrentEtcdsMax = 32
+// ConcurrentEtcdsMax limits the number of virtual etcds that a command calls concurrently.
+const ConcurrentEtcdsMax = 32
 
 // eachEtcd calls visit for each name, and returns the non-nil results in the same order. After an error it starts no
 // further calls, and returns the results so far.
-func eachEtcd(c *client.Client, names []string, visit func(virtual.Etcd) (*store.Info, error)) ([]etcdJSON, error) {
+func eachEtcd(c *client.Client, names []string, visit func(virtual.Etcd) (*store.Info, error)) ([]EtcdJSON, error) {
 	infos, errs := make([]*store.Info, len(names)), make([]error, len(names))
 	var next atomic.Int64
 	var failed atomic.Bool
 	var workers sync.WaitGroup
-	for range min(concurrentEtcdsMax, len(names)) {
+	for range min(ConcurrentEtcdsMax, len(names)) {
 		workers.Go(func() {
 			for i := int(next.Add(1) - 1); i < len(names) && !failed.Load(); i = int(next.Add(1) - 1) {
 				infos[i], errs[i] = visit(virtual.Etcd{Cluster: c, Name: names[i]})
@@ -96,7 +96,7 @@ func eachEtcd(c *client.Client, names []string, visit func(virtual.Etcd) (*store
 		})
 	}
 	workers.Wait()
-	results := []etcdJSON{}
+	results := []EtcdJSON{}
 	for i, info := range infos {
 		if info != nil {
 			results = append(results, toEtcdJSON(c, names[i], info))
@@ -108,7 +108,7 @@ func eachEtcd(c *client.Client, names []string, visit func(virtual.Etcd) (*store
 	return results, nil
 }
 
-type etcdJSON struct {
+type EtcdJSON struct {
 	Name               string `json:"name"`
 	Revision           int64  `json:"revision"`
 	Compacted          int64  `json:"compacted"`
@@ -130,9 +130,9 @@ type etcdJSON struct {
 
 // toEtcdJSON describes a virtual etcd for the output. It needs the client's shard map, so c must have completed a
 // request.
-func toEtcdJSON(c *client.Client, name string, i *store.Info) etcdJSON {
+func toEtcdJSON(c *client.Client, name string, i *store.Info) EtcdJSON {
 	shard, owner := c.Map().Owner([]byte(store.Key(name)))
-	return etcdJSON{Name: name, Revision: i.Revision, Compacted: i.Compacted, Keys: i.Keys, Leases: i.Leases, Bytes: i.Bytes,
+	return EtcdJSON{Name: name, Revision: i.Revision, Compacted: i.Compacted, Keys: i.Keys, Leases: i.Leases, Bytes: i.Bytes,
 		Importing: i.Loading, Damaged: i.Damaged, Shard: uint64(shard), Group: uint64(owner.Group), MaxBytes: i.MaxBytes, MaxRequestBytes: i.MaxRequestBytes,
 		MaxWatches: i.MaxWatches, MaxRate: i.MaxRate, ProgressIntervalMs: i.ProgressInterval.Milliseconds(),
 		MaxTxnOps: i.TxnOpsLimit(), KeepRevisions: i.KeepRevisions}
@@ -255,13 +255,13 @@ etcds. For read-only access, run:
 	return command
 }
 
-func namesOf(etcds []etcdJSON) []string {
-	return report.ConvertAll(etcds, func(e etcdJSON) string { return e.Name })
+func NamesOf(etcds []EtcdJSON) []string {
+	return report.ConvertAll(etcds, func(e EtcdJSON) string { return e.Name })
 }
 
 // missingNames returns the names that are not among etcds. etcds must be sorted by name.
-func missingNames(names []string, etcds []etcdJSON) []string {
-	existing := namesOf(etcds)
+func missingNames(names []string, etcds []EtcdJSON) []string {
+	existing := NamesOf(etcds)
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { _, found := slices.BinarySearch(existing, name); return found })
 }
 
@@ -275,23 +275,23 @@ func abbreviateNames(names []string) string {
 }
 
 // printEtcds prints the virtual etcds that a command has created, changed or deleted.
-func printEtcds(g *cli.Globals, out io.Writer, verb string, etcds []etcdJSON) error {
+func printEtcds(g *cli.Globals, out io.Writer, verb string, etcds []EtcdJSON) error {
 	if g.Output == "json" {
 		return cli.WriteJSON(out, etcds)
 	}
-	_, err := fmt.Fprintf(out, "%s %s: %s\n", verb, report.CountWithNoun(len(etcds), "virtual etcd"), abbreviateNames(namesOf(etcds)))
+	_, err := fmt.Fprintf(out, "%s %s: %s\n", verb, report.CountWithNoun(len(etcds), "virtual etcd"), abbreviateNames(NamesOf(etcds)))
 	return err
 }
 
 // grantEtcds prints how clients reach new etcds. If user is not empty, it also gives that user access to them.
-func grantEtcds(ctx context.Context, g *cli.Globals, stderr io.Writer, user string, etcds []etcdJSON) error {
+func grantEtcds(ctx context.Context, g *cli.Globals, stderr io.Writer, user string, etcds []EtcdJSON) error {
 	if g.Output != "json" {
 		printEtcdAdvice(stderr, etcds, user != "")
 	}
 	if user == "" {
 		return nil
 	}
-	change := userfile.Change{Name: user, Rules: append([]string{"on", "+flotilla|etcd"}, report.ConvertAll(etcds, func(e etcdJSON) string { return "~" + store.Key(e.Name) })...)}
+	change := userfile.Change{Name: user, Rules: append([]string{"on", "+flotilla|etcd"}, report.ConvertAll(etcds, func(e EtcdJSON) string { return "~" + store.Key(e.Name) })...)}
 	s := &userSetter{g: g, stderr: stderr}
 	if err := s.send(ctx, change, true /* isLast */); err != nil {
 		return fmt.Errorf("the user %q is not set, use flotilla user set: %w", user, err)
@@ -301,7 +301,7 @@ func grantEtcds(ctx context.Context, g *cli.Globals, stderr io.Writer, user stri
 	return nil
 }
 
-func printEtcdAdvice(stderr io.Writer, etcds []etcdJSON, hasUser bool) {
+func printEtcdAdvice(stderr io.Writer, etcds []EtcdJSON, hasUser bool) {
 	name := "NAME"
 	if len(etcds) == 1 {
 		name = etcds[0].Name
@@ -324,10 +324,10 @@ func newEtcdListCommand(g *cli.Globals) *cobra.Command {
 		Long: `List all virtual etcds, or those that are named. SIZE includes the history that is
 not yet compacted. "flotilla shard move SHARD GROUP" moves an etcd, together with
 all else in its shard. -o json also shows the other limits.`,
-	}, listEtcds, func(etcds []etcdJSON) []etcdJSON { return etcds }, printEtcdTable)
+	}, listEtcds, func(etcds []EtcdJSON) []EtcdJSON { return etcds }, printEtcdTable)
 }
 
-func listEtcds(ctx context.Context, g *cli.Globals, args []string) (etcds []etcdJSON, err error) {
+func listEtcds(ctx context.Context, g *cli.Globals, args []string) (etcds []EtcdJSON, err error) {
 	names, err := etcdNames(args)
 	if err != nil {
 		return nil, err
@@ -374,7 +374,7 @@ func scanEtcds(ctx context.Context, c *client.Client) (names []string, err error
 	return names, nil
 }
 
-func printEtcdTable(out io.Writer, etcds []etcdJSON) error {
+func printEtcdTable(out io.Writer, etcds []EtcdJSON) error {
 	t := cli.NewTable(out, "name", "revision", "keys", "leases", "size", "limit", "shard", "group")
 	for _, e := range etcds {
 		revision := fmt.Sprint(e.Revision)
@@ -462,7 +462,7 @@ default is created again, empty, when a client uses it.`,
 }
 
 // deleteEtcds deletes the named etcds, and returns their descriptions from just before the deletion.
-func deleteEtcds(ctx context.Context, c *client.Client, names []string, acceptLoss bool) ([]etcdJSON, error) {
+func deleteEtcds(ctx context.Context, c *client.Client, names []string, acceptLoss bool) ([]EtcdJSON, error) {
 	describe := func(e virtual.Etcd) (*store.Info, error) {
 		info, err := describeEvenIfDamaged(ctx, e)
 		switch {
