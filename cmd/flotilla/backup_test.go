@@ -9,7 +9,6 @@ import (
 
 	"google.golang.org/grpc"
 
-	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
@@ -85,20 +84,6 @@ ANY TIME FROM             UNTIL                     MISSING
 func TestAnArchiveTakesNothingOver(t *testing.T) {
 	if newBackupArchiveCommand(new(cli.Globals)).Flags().Lookup("take-over") != nil {
 		t.Error("archive has the flag --take-over, which belongs to create")
-	}
-}
-
-// TestStatusShowsLastBackup checks that status shows the last backup even if a group was added since.
-func TestStatusShowsLastBackup(t *testing.T) {
-	const line = "last backup: 2026-12-21T13:56:01Z\n"
-	for want, groups := range map[bool][]*flotillav1.GroupStatus{
-		true:  {{Id: 2, BackedUp: 1797861361677}, {Id: 3}},
-		false: {{Id: 2}},
-	} {
-		var out strings.Builder
-		if err := printStatus(&out, &flotillav1.ClusterStatus{Groups: groups}); err != nil || strings.Contains(out.String(), line) != want {
-			t.Errorf("printStatus returns %v and prints\n%s\nwant the last backup to be shown: %v", err, out.String(), want)
-		}
 	}
 }
 

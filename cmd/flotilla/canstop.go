@@ -10,6 +10,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/inspectcmd"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
@@ -108,5 +109,5 @@ func printCanStop(out io.Writer, format string, r canStopJSON) error {
 		verdict = "can stop: every group keeps a healthy majority"
 	}
 	fmt.Fprintln(out, report.Printable(cli.JoinWords(r.Nodes, "and")), verdict)
-	return printProblems(out, r.Obstacles, r.Warnings)
+	return inspectcmd.PrintProblems(out, r.Obstacles, r.Warnings)
 }

@@ -11,6 +11,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/inspectcmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/runcmd"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
@@ -36,7 +37,7 @@ func newNodeCommand(g *cli.Globals) *cobra.Command {
 	list := newListCommand(g, "List the nodes with their addresses, replicas and versions", getVersions,
 		func(s *flotillav1.ClusterStatus) any { return report.ConvertAll(s.Nodes, cli.ToNodeJSON) },
 		func(out io.Writer, s *flotillav1.ClusterStatus) error {
-			return printNodes(out, s.Nodes, true /* withDetails */)
+			return inspectcmd.PrintNodes(out, s.Nodes, true /* withDetails */)
 		})
 	list.Long = `List the nodes. PROTOCOL is the highest feature level that a node's version supports.
 LEVEL is the one that its files are prepared for; see "flotilla upgrade".`
@@ -49,7 +50,7 @@ LEVEL is the one that its files are prepared for; see "flotilla upgrade".`
 func newGroupCommand(g *cli.Globals) *cobra.Command {
 	list := newListCommand(g, "List the groups, their leaders and replicas", getGroups,
 		func(s *flotillav1.ClusterStatus) any { return report.ConvertAll(s.Groups, cli.ToGroupJSON) },
-		func(out io.Writer, s *flotillav1.ClusterStatus) error { return printGroups(out, s.Groups) })
+		func(out io.Writer, s *flotillav1.ClusterStatus) error { return inspectcmd.PrintGroups(out, s.Groups) })
 	return cli.NewParentCommand("group", "List, add, remove and recover Raft groups",
 		`A group is a set of replicas on several nodes that hold the same shards. Group
 1 is the config group: it holds no data, and decides which group serves which

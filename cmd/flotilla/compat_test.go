@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/datacmd"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/inspectcmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/usercmd"
 	"github.com/flotilla-kv/flotilla/internal/ops/bench"
 	"github.com/flotilla-kv/flotilla/internal/ops/partitions"
@@ -98,9 +99,9 @@ func TestJSONCompat(t *testing.T) {
 		"shard move":            cli.OrderJSON{},
 		"shard list --hot":      []hotShardJSON{},
 		"shard locate":          cli.LocateJSON{},
-		"slow":                  []slowJSON{},
+		"slow":                  []inspectcmd.SlowJSON{},
 		"node can-stop":         canStopJSON{},
-		"status --check":        statusCheckJSON{},
+		"status --check":        inspectcmd.StatusCheckJSON{},
 		"status":                cli.StatusJSON{},
 		"upgrade status":        upgradeJSON{},
 		"version":               cli.VersionJSON{},

@@ -15,6 +15,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/inspectcmd"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/goredis"
 )
@@ -64,7 +65,7 @@ func TestCostlyRequestsRankFirst(t *testing.T) {
 			// The average of the GETs needs time to rise, whereas a replica's first requests count in full at once.
 			time.Sleep(10 * time.Second)
 			stopCostly := repeatEvery(t, 500*time.Millisecond, test.send)
-			var busiest topJSON
+			var busiest inspectcmd.TopJSON
 			var hot []hotShardJSON
 			c.noError(json.Unmarshal([]byte(c.expect("top --sort cpu -o json", exitOK, "")), &busiest))
 			c.noError(json.Unmarshal([]byte(c.expect("shard list --hot -o json", exitOK, "")), &hot))

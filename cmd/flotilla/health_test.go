@@ -13,6 +13,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/inspectcmd"
 	"github.com/flotilla-kv/flotilla/internal/base/concern"
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/internal/ops/console"
@@ -24,7 +25,7 @@ import (
 )
 
 // statusCheck runs status --check, and verifies that its exit code matches its output.
-func (c testCluster) statusCheck() (result statusCheckJSON) {
+func (c testCluster) statusCheck() (result inspectcmd.StatusCheckJSON) {
 	c.t.Helper()
 	var out strings.Builder
 	code := c.run(c.t.Context(), "status --check -o json", nil, &out)
@@ -203,7 +204,7 @@ func TestStatusShowsTheStore(t *testing.T) {
 		s := c.Status()
 		text := func() string {
 			var out strings.Builder
-			c.noError(printStatus(&out, s))
+			c.noError(inspectcmd.PrintStatus(&out, s))
 			return out.String()
 		}
 		if out := text(); strings.Contains(out, "compaction") {

@@ -11,6 +11,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/inspectcmd"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -205,7 +206,7 @@ func (h holdGoal) await(ctx context.Context, cluster *admin.Client, view *cli.Wa
 			if !slices.Equal(left, h.left(response)) {
 				left, changedAt = h.left(response), respondedAt
 			}
-			view.Draw(left[:min(len(left), statusMovesMax)]...)
+			view.Draw(left[:min(len(left), inspectcmd.StatusMovesMax)]...)
 		}
 		isOutOfPatience := h.patience > 0 && time.Since(changedAt) >= h.patience
 		if isOutOfPatience || tick.Sleep(ctx, pollInterval) != nil {

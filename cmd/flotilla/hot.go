@@ -14,6 +14,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/inspectcmd"
 	"github.com/flotilla-kv/flotilla/internal/base/cost"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -131,7 +132,7 @@ func printHot(out io.Writer, shards []hotShardJSON) error {
 			}
 			keys = append(keys, fmt.Sprintf("%s %.0f%%", name, 100*k.Share))
 		}
-		t.Row(s.Shard, s.Group, s.ReadsPerS, s.WritesPerS, s.BytesPerS, s.Load, fmt.Sprintf("%.0f%%", 100*s.Share), costCell(s.CostUsPerS),
+		t.Row(s.Shard, s.Group, s.ReadsPerS, s.WritesPerS, s.BytesPerS, s.Load, fmt.Sprintf("%.0f%%", 100*s.Share), inspectcmd.CostCell(s.CostUsPerS),
 			cmp.Or(strings.Join(keys, " "), "-"))
 	}
 	return t.Flush()

@@ -11,6 +11,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/inspectcmd"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -205,7 +206,7 @@ func printNodeChanges(out io.Writer, f *flotillav1.Foresight) error {
 	fmt.Fprintf(out, "about %s would be copied\n\n", bytesize.Text(f.CopiedBytes))
 	t := cli.NewTable(out, "node", "name", "stores now", "stores then", "disk")
 	for _, n := range f.Nodes {
-		t.Row(n.NodeId, n.Name, sizeCell(n.BytesBefore), sizeCell(n.BytesAfter), sizeCell(n.DiskTotal))
+		t.Row(n.NodeId, n.Name, inspectcmd.SizeCell(n.BytesBefore), inspectcmd.SizeCell(n.BytesAfter), inspectcmd.SizeCell(n.DiskTotal))
 	}
 	return t.Flush()
 }

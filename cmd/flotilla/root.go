@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/datacmd"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/inspectcmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/runcmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/usercmd"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
@@ -102,8 +103,8 @@ once.`,
 	add("run", "Run a cluster:", runcmd.NewDevCommand(g), runcmd.NewStartCommand(g), runcmd.NewInitCommand(g))
 	add("data", "Read and write keys:", datacmd.NewDataCommands(g)...)
 	add("services", "Operate services that use the cluster:", newPartitionsCommand(g))
-	add("inspect", "Inspect the cluster:", newStatusCommand(g), newEventsCommand(g), newExplainCommand(g), newPlanCommand(g), newSlowCommand(g), newTopCommand(g),
-		newUsageCommand(g), newDebugCommand(g))
+	add("inspect", "Inspect the cluster:", inspectcmd.NewStatusCommand(g), inspectcmd.NewEventsCommand(g), inspectcmd.NewExplainCommand(g), newPlanCommand(g), inspectcmd.NewSlowCommand(g), inspectcmd.NewTopCommand(g),
+		inspectcmd.NewUsageCommand(g), inspectcmd.NewDebugCommand(g))
 	add("manage", "Manage and repair the cluster:", newNodeCommand(g), newGroupCommand(g), newShardCommand(g), newMoveCommand(g), newSettingsCommand(g), newConfigCommand(g), newBackupCommand(g), newUpgradeCommand(g), usercmd.NewEtcdCommand(g))
 	add("switch", "Come from Redis, switch to another cluster, or leave:",
 		newImportCommand(g), newFollowCommand(g), newFreezeCommand(g), newTakeOverCommand(g), newExportCommand())

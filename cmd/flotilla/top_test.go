@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/inspectcmd"
 	"github.com/flotilla-kv/flotilla/node"
 )
 
@@ -24,7 +25,7 @@ func TestTopNamesTheBusiestClient(t *testing.T) {
 		go io.Copy(io.Discard, conn)
 		time.AfterFunc(time.Second, func() { io.WriteString(conn, "CLIENT SETNAME batch\r\n"+strings.Repeat("GET k\r\n", 199)) })
 
-		var got topJSON
+		var got inspectcmd.TopJSON
 		c.noError(json.Unmarshal([]byte(c.expect("top --sort requests -o json", exitOK, "batch")), &got))
 		if first := got.Clients[0]; first.Name != "batch" || first.Port != "redis" || first.RequestsPerS != 100 || first.SentBytesPerS == 0 {
 			t.Errorf("got the first client %+v, want batch with 100 requests a second", first)

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"math"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -82,21 +81,6 @@ says so and succeeds.`,
 	}
 	command.Flags().DurationVar(&timeout, "timeout", time.Minute, "how long to wait for nodes that are just starting, and for groups")
 	return command
-}
-
-// nextLevel returns the level that the cluster could be raised to. It returns 0 if the cluster already has the
-// highest level that all nodes support, or if a node's level is unknown.
-func nextLevel(s *flotillav1.ClusterStatus) uint32 {
-	next := uint32(math.MaxUint32)
-	for _, n := range s.Nodes {
-		if n.Node.GetState() != "removed" {
-			next = min(next, n.Protocol)
-		}
-	}
-	if s.Level == 0 || len(s.Nodes) == 0 || next <= s.Level {
-		return 0
-	}
-	return next
 }
 
 func printUpgrade(out io.Writer, s *flotillav1.UpgradeStatus) error {

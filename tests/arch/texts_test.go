@@ -71,7 +71,7 @@ var otherTextMatches = map[string][]string{
 	"it lays out any message, or avoids printing something twice": {
 		"cmd/flotilla/backupverify.go:verifyFiles",
 		"cmd/flotilla/import.go:listProblems",
-		"cmd/flotilla/status.go:printConcerns",
+		"cmd/flotilla/internal/inspectcmd/status.go:printConcerns",
 		"internal/base/datadir/stores.go:WrapError",
 		"internal/ops/admin/client.go:OneLine",
 		"internal/ops/console/health.go:sentence",

@@ -1,4 +1,4 @@
-package main
+package inspectcmd
 
 import (
 	"bytes"
@@ -36,7 +36,7 @@ type topOptions struct {
 	node      string
 }
 
-func newTopCommand(g *cli.Globals) *cobra.Command {
+func NewTopCommand(g *cli.Globals) *cobra.Command {
 	var o topOptions
 	command := &cobra.Command{
 		Use:   "top",
@@ -129,7 +129,7 @@ func (o topOptions) nodes(ctx context.Context, g *cli.Globals) (clusterID string
 }
 
 // sample observes the nodes concurrently. It fails only if none of them responds.
-func (o topOptions) sample(ctx context.Context, conns *admin.Nodes, nodes []*flotillav1.Node) (topJSON, error) {
+func (o topOptions) sample(ctx context.Context, conns *admin.Nodes, nodes []*flotillav1.Node) (TopJSON, error) {
 	samples, errs := make([]*flotillav1.ClientSample, len(nodes)), make([]error, len(nodes))
 	var calls sync.WaitGroup
 	for i, n := range nodes {
@@ -137,9 +137,9 @@ func (o topOptions) sample(ctx context.Context, conns *admin.Nodes, nodes []*flo
 	}
 	calls.Wait()
 	if len(errs) > 0 && !slices.Contains(errs, nil) {
-		return topJSON{}, errs[0]
+		return TopJSON{}, errs[0]
 	}
-	result := topJSON{IntervalMs: o.interval.Milliseconds(), Errors: []string{}}
+	result := TopJSON{IntervalMs: o.interval.Milliseconds(), Errors: []string{}}
 	var users, clients []*flotillav1.ClientUsage
 	for i, s := range samples {
 		if errs[i] != nil {

@@ -1,4 +1,4 @@
-package main
+package inspectcmd
 
 import (
 	"fmt"
@@ -25,10 +25,10 @@ func addCheckFlag(g *cli.Globals, status *cobra.Command) {
 		if !*check {
 			return showStatus(c, args)
 		}
-		var result statusCheckJSON
+		var result StatusCheckJSON
 		err := cli.AwaitStatus(c, g, *wait, func(s *flotillav1.ClusterStatus) ([]string, error) {
 			h := report.Judge(s, time.Now())
-			result = statusCheckJSON{OK: h.Level != report.Problem, Problems: h.Texts(report.Problem), Warnings: h.Texts(report.Warning), Concerns: h.Concerns}
+			result = StatusCheckJSON{OK: h.Level != report.Problem, Problems: h.Texts(report.Problem), Warnings: h.Texts(report.Warning), Concerns: h.Concerns}
 			return result.Problems, nil
 		})
 		if err != nil {
@@ -44,8 +44,8 @@ func addCheckFlag(g *cli.Globals, status *cobra.Command) {
 	}
 }
 
-// statusCheckJSON is the result of status --check. Warnings do not affect OK.
-type statusCheckJSON struct {
+// StatusCheckJSON is the result of status --check. Warnings do not affect OK.
+type StatusCheckJSON struct {
 	OK       bool     `json:"ok"`
 	Problems []string `json:"problems"`
 	Warnings []string `json:"warnings"`
@@ -53,14 +53,14 @@ type statusCheckJSON struct {
 	Concerns []report.Concern `json:"concerns"`
 }
 
-func printCheck(out io.Writer, format string, result statusCheckJSON) error {
+func printCheck(out io.Writer, format string, result StatusCheckJSON) error {
 	if format == "json" {
 		return cli.WriteJSON(out, result)
 	}
-	return printProblems(out, result.Problems, result.Warnings)
+	return PrintProblems(out, result.Problems, result.Warnings)
 }
 
-func printProblems(out io.Writer, problems, warnings []string) error {
+func PrintProblems(out io.Writer, problems, warnings []string) error {
 	for _, problem := range problems {
 		if _, err := fmt.Fprintln(out, report.Printable(problem)); err != nil {
 			return err

@@ -1,4 +1,4 @@
-package main
+package inspectcmd
 
 import (
 	"strings"
@@ -19,7 +19,7 @@ func TestSlowRequestsShowWhereTheTimeWent(t *testing.T) {
 		t.Errorf("got %+v, want a base64 key, and unknown shard and times", partial)
 	}
 	var out strings.Builder
-	if err := printSlow(&out, []slowJSON{complete, partial}); err != nil {
+	if err := printSlow(&out, []SlowJSON{complete, partial}); err != nil {
 		t.Fatal(err)
 	}
 	for _, want := range []string{`"a\x1b[31m\n" in database 2`, "1.0ms", "4.0ms", "3.0ms", "12.0ms", "keys (failed)", `"\xff"`, "me"} {

@@ -1,4 +1,4 @@
-package main
+package inspectcmd
 
 import (
 	"context"
@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-func newExplainCommand(g *cli.Globals) *cobra.Command {
+func NewExplainCommand(g *cli.Globals) *cobra.Command {
 	command := cli.WithOutput(g, &cobra.Command{
 		Use:   "explain shard|group|node|decision ID",
 		Short: "Explain why something is where it is, or why it was decided or refused",

@@ -1,4 +1,4 @@
-package main
+package inspectcmd
 
 import (
 	"cmp"
@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-type topJSON struct {
+type TopJSON struct {
 	IntervalMs int64 `json:"interval_ms"`
 	// Nodes begins with the node that has the least free memory.
 	Nodes   []topNodeJSON   `json:"nodes"`
@@ -62,19 +62,19 @@ func newTopTable(out io.Writer, columns ...string) *cli.Table {
 
 // addRow adds a row in which the figures follow the given cells.
 func (f topFigures) addRow(t *cli.Table, cells ...any) {
-	t.Row(append(cells, f.Connections, fmt.Sprintf("%.1f", f.RequestsPerS), sizeCell(f.ReceivedBytesPerS), sizeCell(f.SentBytesPerS),
-		sizeCell(f.HeldBytes), f.Waiting, time.Duration(f.WaitedMs)*time.Millisecond, f.Refused, costCell(f.CostUsPerS))...)
+	t.Row(append(cells, f.Connections, fmt.Sprintf("%.1f", f.RequestsPerS), SizeCell(f.ReceivedBytesPerS), SizeCell(f.SentBytesPerS),
+		SizeCell(f.HeldBytes), f.Waiting, time.Duration(f.WaitedMs)*time.Millisecond, f.Refused, CostCell(f.CostUsPerS))...)
 }
 
-// costCell formats a cost as a percentage of one core.
-func costCell(microsPerSecond uint64) string {
+// CostCell formats a cost as a percentage of one core.
+func CostCell(microsPerSecond uint64) string {
 	return fmt.Sprintf("%.1f%%", float64(microsPerSecond)/1e4)
 }
 
-func printTop(out io.Writer, result topJSON, limit int) error {
+func printTop(out io.Writer, result TopJSON, limit int) error {
 	t := newTopTable(out, "node", "memory", "heap", "free")
 	for _, n := range result.Nodes[:min(limit, len(result.Nodes))] {
-		n.addRow(t, n.Name, sizeCell(uint64(n.MemoryLimitBytes)), sizeCell(uint64(n.MemoryUsedBytes)), sizeCell(uint64(n.MemoryFreeBytes)))
+		n.addRow(t, n.Name, SizeCell(uint64(n.MemoryLimitBytes)), SizeCell(uint64(n.MemoryUsedBytes)), SizeCell(uint64(n.MemoryFreeBytes)))
 	}
 	if err := t.Flush(); err != nil {
 		return err

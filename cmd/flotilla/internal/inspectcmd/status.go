@@ -1,9 +1,10 @@
-package main
+package inspectcmd
 
 import (
 	"cmp"
 	"fmt"
 	"io"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -18,7 +19,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-func newStatusCommand(g *cli.Globals) *cobra.Command {
+func NewStatusCommand(g *cli.Globals) *cobra.Command {
 	command := cli.WithOutput(g, &cobra.Command{
 		Use:   "status",
 		Short: "Show the state of nodes, groups and moves",
@@ -36,19 +37,19 @@ A warning is anything else that does harm, now or later. Copies and moves that
 make progress are neither. See also "flotilla node can-stop".`,
 		Example: `  flotilla status
   flotilla status --check || echo "the cluster needs attention"`,
-	}, cli.GetSteadyStatus, cli.ToStatusJSON, printStatus)
+	}, cli.GetSteadyStatus, cli.ToStatusJSON, PrintStatus)
 	addCheckFlag(g, command)
 	return command
 }
 
 const (
-	// statusMovesMax limits the moves that status prints. A new group may cause thousands.
-	statusMovesMax = 10
+	// StatusMovesMax limits the moves that status prints. A new group may cause thousands.
+	StatusMovesMax = 10
 	// statusLinesMax limits the lines of each list of messages that status prints, such as the warnings.
 	statusLinesMax = 20
 )
 
-func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
+func PrintStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 	fmt.Fprintf(out, "cluster %s  config %d  shards %d", s.ClusterId, s.ConfigNum, s.ShardsTotal)
 	if hash := mapcodec.DecodeHash(s.Hash); hash != shardmap.XXHash {
 		fmt.Fprintf(out, "  hash %v", hash)
@@ -69,19 +70,19 @@ func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 		fmt.Fprintln(out, p.Text)
 	}
 	fmt.Fprintln(out)
-	if err := printNodes(out, s.Nodes, false /* withDetails */); err != nil {
+	if err := PrintNodes(out, s.Nodes, false /* withDetails */); err != nil {
 		return err
 	}
 	fmt.Fprintln(out)
-	if err := printGroups(out, s.Groups); err != nil {
+	if err := PrintGroups(out, s.Groups); err != nil {
 		return err
 	}
 	if len(s.Moves) > 0 {
 		fmt.Fprintln(out)
-		if err := cli.PrintMoves(out, s.Moves[:min(len(s.Moves), statusMovesMax)]); err != nil {
+		if err := cli.PrintMoves(out, s.Moves[:min(len(s.Moves), StatusMovesMax)]); err != nil {
 			return err
 		}
-		if hidden := len(s.Moves) - statusMovesMax; hidden > 0 {
+		if hidden := len(s.Moves) - StatusMovesMax; hidden > 0 {
 			fmt.Fprintf(out, "... and %d more: see flotilla move list\n", hidden)
 		}
 	}
@@ -151,8 +152,8 @@ func printVerification(out io.Writer, s *flotillav1.ClusterStatus) {
 	cli.PrintLosses(out, report.Losses(s))
 }
 
-// printNodes prints a table of the nodes. The columns for versions and maintenance are optional, because the table is wide.
-func printNodes(out io.Writer, nodes []*flotillav1.NodeStatus, withDetails bool) error {
+// PrintNodes prints a table of the nodes. The columns for versions and maintenance are optional, because the table is wide.
+func PrintNodes(out io.Writer, nodes []*flotillav1.NodeStatus, withDetails bool) error {
 	columns := []string{"node", "name", "state", "zone", "addr", "resp", "http", "leaders", "replicas"}
 	if withDetails {
 		columns = append(columns, "version", "protocol", "level")
@@ -169,7 +170,7 @@ func printNodes(out io.Writer, nodes []*flotillav1.NodeStatus, withDetails bool)
 		if withDetails {
 			cells = append(cells, cmp.Or(n.Version, "-"), cli.IDText(uint64(n.Protocol)), cli.IDText(uint64(n.Level)))
 		}
-		cells = append(cells, sizeCell(n.StoredBytes), sizeCell(n.LedBytes))
+		cells = append(cells, SizeCell(n.StoredBytes), SizeCell(n.LedBytes))
 		if withMaintenance {
 			cells = append(cells, cmp.Or(report.MaintenanceEnd(n), "-"))
 		}
@@ -178,10 +179,10 @@ func printNodes(out io.Writer, nodes []*flotillav1.NodeStatus, withDetails bool)
 	return t.Flush()
 }
 
-// sizeCell formats a size without a space, so that scripts can split a table at spaces.
-func sizeCell(bytes uint64) string { return strings.ReplaceAll(bytesize.Text(bytes), " ", "") }
+// SizeCell formats a size without a space, so that scripts can split a table at spaces.
+func SizeCell(bytes uint64) string { return strings.ReplaceAll(bytesize.Text(bytes), " ", "") }
 
-func printGroups(out io.Writer, groups []*flotillav1.GroupStatus) error {
+func PrintGroups(out io.Writer, groups []*flotillav1.GroupStatus) error {
 	t := cli.NewTable(out, "group", "leader", "term", "shards", "replicas (node:role, lag)")
 	for _, group := range groups {
 		var replicas []string
@@ -195,4 +196,19 @@ func printGroups(out io.Writer, groups []*flotillav1.GroupStatus) error {
 		t.Row(group.Id, cli.IDText(group.LeaderNode), cli.CountText(group.Term), group.Shards, strings.Join(replicas, " "))
 	}
 	return t.Flush()
+}
+
+// nextLevel returns the level that the cluster could be raised to. It returns 0 if the cluster already has the
+// highest level that all nodes support, or if a node's level is unknown.
+func nextLevel(s *flotillav1.ClusterStatus) uint32 {
+	next := uint32(math.MaxUint32)
+	for _, n := range s.Nodes {
+		if n.Node.GetState() != "removed" {
+			next = min(next, n.Protocol)
+		}
+	}
+	if s.Level == 0 || len(s.Nodes) == 0 || next <= s.Level {
+		return 0
+	}
+	return next
 }

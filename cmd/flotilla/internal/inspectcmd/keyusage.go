@@ -1,4 +1,4 @@
-package main
+package inspectcmd
 
 import (
 	"context"
@@ -19,7 +19,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/usage"
 )
 
-func newUsageCommand(g *cli.Globals) *cobra.Command {
+func NewUsageCommand(g *cli.Globals) *cobra.Command {
 	var database, limit int
 	var prefix string
 	var keys cli.KeySyntax

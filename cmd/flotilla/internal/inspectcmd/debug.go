@@ -1,4 +1,4 @@
-package main
+package inspectcmd
 
 import (
 	"cmp"
@@ -20,7 +20,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/bundle"
 )
 
-func newDebugCommand(g *cli.Globals) *cobra.Command {
+func NewDebugCommand(g *cli.Globals) *cobra.Command {
 	var cpu time.Duration
 	command := &cobra.Command{
 		Use:   "bundle FILE",

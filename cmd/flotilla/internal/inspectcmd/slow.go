@@ -1,4 +1,4 @@
-package main
+package inspectcmd
 
 import (
 	"cmp"
@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-func newSlowCommand(g *cli.Globals) *cobra.Command {
+func NewSlowCommand(g *cli.Globals) *cobra.Command {
 	var limit int
 	command := &cobra.Command{
 		Use:   "slow",
@@ -66,9 +66,9 @@ a request has waited for its user's --max-rate does not count; see flotilla top.
 	return command
 }
 
-// slowJSON is a slow request. Unknown durations are -1. If the key is not valid UTF-8, Key is base64 and Encoding
+// SlowJSON is a slow request. Unknown durations are -1. If the key is not valid UTF-8, Key is base64 and Encoding
 // says so.
-type slowJSON struct {
+type SlowJSON struct {
 	// Time is when the response was complete.
 	Time string `json:"time"`
 	// Node is the node that received the request.
@@ -96,8 +96,8 @@ type slowJSON struct {
 	rawKey string
 }
 
-func toSlowJSON(r *flotillav1.SlowRequest) slowJSON {
-	s := slowJSON{Time: time.UnixMilli(r.EndMs).UTC().Format("2006-01-02T15:04:05.000Z"), Node: r.NodeId, Protocol: r.Door, Client: r.Client, ClientName: r.ClientName, User: r.User,
+func toSlowJSON(r *flotillav1.SlowRequest) SlowJSON {
+	s := SlowJSON{Time: time.UnixMilli(r.EndMs).UTC().Format("2006-01-02T15:04:05.000Z"), Node: r.NodeId, Protocol: r.Door, Client: r.Client, ClientName: r.ClientName, User: r.User,
 		Command: r.Command, Key: string(r.Key), Encoding: "utf-8", Database: r.Database, Shard: -1, Group: r.Group, Failed: r.Failed,
 		TookUs: r.TookUs, QueuedUs: -1, RoutingUs: -1, GroupUs: -1, LogUs: -1, rawKey: string(r.Key)}
 	if !utf8.Valid(r.Key) {
@@ -116,7 +116,7 @@ func toSlowJSON(r *flotillav1.SlowRequest) slowJSON {
 	return s
 }
 
-func printSlow(out io.Writer, requests []slowJSON) error {
+func printSlow(out io.Writer, requests []SlowJSON) error {
 	t := cli.NewTable(out, "time", "took", "node", "user", "client", "command", "key", "shard", "group", "queued", "routing", "in group", "in log")
 	for i := range requests {
 		s := &requests[i]

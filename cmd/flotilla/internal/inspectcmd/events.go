@@ -1,4 +1,4 @@
-package main
+package inspectcmd
 
 import (
 	"cmp"
@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-func newEventsCommand(g *cli.Globals) *cobra.Command {
+func NewEventsCommand(g *cli.Globals) *cobra.Command {
 	request := new(flotillav1.ListEventsRequest)
 	var all, people bool
 	command := &cobra.Command{
