@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/backupcmd"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
@@ -37,7 +38,7 @@ func (c testCluster) runArchive(dir string) string {
 	ctx, cancel := context.WithTimeout(c.t.Context(), 15*time.Second)
 	defer cancel()
 	var out strings.Builder
-	c.run(ctx, "backup archive --every 1s "+dir, nil, &lockedWriter{out: &out})
+	c.run(ctx, "backup archive --every 1s "+dir, nil, &backupcmd.LockedWriter{Out: &out})
 	return out.String()
 }
 
@@ -215,17 +216,17 @@ func TestEachRestoreGivesHigherRevisions(t *testing.T) {
 
 // withBackup calls the function use with the last backup at a location, and with connections to the cluster.
 func (c testCluster) withBackup(dir string, use func(*backup.RebuiltCluster, backup.Cluster) error) error {
-	ctx, point := c.t.Context(), restorePoint{tempDir: c.t.TempDir()}
+	ctx, point := c.t.Context(), backupcmd.RestorePoint{TempDir: c.t.TempDir()}
 	repo, err := repository.Open(ctx, dir, repository.Options{})
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	defer repo.Close()
-	name, p, err := point.find(ctx, repo, io.Discard)
+	name, p, err := point.Find(ctx, repo, io.Discard)
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	return point.rebuild(ctx, repo, name, p, io.Discard, func(b *backup.RebuiltCluster) error { return use(b, c.nodes()) })
+	return point.Rebuild(ctx, repo, name, p, io.Discard, func(b *backup.RebuiltCluster) error { return use(b, c.nodes()) })
 }
 
 // nodes returns connections to the cluster, which are closed when the test ends.

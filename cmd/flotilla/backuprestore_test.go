@@ -2,26 +2,14 @@ package main
 
 import (
 	"context"
-	"errors"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
-	"github.com/spf13/cobra"
-
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/backupcmd"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
-
-// TestRestoreChecksTempFirst checks that a restore with an unusable --temp fails before it contacts the cluster.
-func TestRestoreChecksTempFirst(t *testing.T) {
-	missing := filepath.Join(t.TempDir(), "missing")
-	if err := restoreAll(new(cobra.Command), &restorePoint{tempDir: missing}, nil /* repo */, "monday", nil /* plan */, nil /* nodes */, 1 /* bump */, nil /* users */); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("got %v, want an error that the directory does not exist", err)
-	}
-}
 
 // restoredCluster is a fake cluster that has the ID "new" and no nodes.
 type restoredCluster struct{ silentCluster }
@@ -53,7 +41,7 @@ func TestHintAfterARestore(t *testing.T) {
 		var stderr strings.Builder
 		c.SetErr(&stderr)
 		c.SetContext(t.Context())
-		printTakeOverHint(c, repo, cluster, c.Flags().Arg(0))
+		backupcmd.PrintTakeOverHint(c, repo, cluster, c.Flags().Arg(0))
 		return stderr.String()
 	}
 	const want = "Only if this cluster permanently replaces the old one: run `flotilla backup create 's3://b/p?endpoint=https://h&region=r' --take-over --server h:1 --tls-ca ca.crt --key-file 'my key'`. The old cluster can then no longer store backups there.\n"

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/backupcmd"
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
@@ -129,7 +130,7 @@ func (c testCluster) runInBackground(line string) (stop func() string) {
 	ctx, cancel := context.WithCancel(c.t.Context())
 	var out strings.Builder
 	var running sync.WaitGroup
-	running.Go(func() { c.run(ctx, line, nil, &lockedWriter{out: &out}) })
+	running.Go(func() { c.run(ctx, line, nil, &backupcmd.LockedWriter{Out: &out}) })
 	stop = func() string {
 		cancel()
 		running.Wait()
@@ -295,7 +296,7 @@ func (s *succession) repository() *repository.Repository {
 func TestADamagedListOfUsersKeepsNoKeysBack(t *testing.T) {
 	withSuccession(t, false /* isEncrypted */, func(s *succession) {
 		s.old.mustRun("backup create " + s.location)
-		r, err := findUsers(s.t.Context(), s.repository(), "" /* clusterID */)
+		r, err := backupcmd.FindUsers(s.t.Context(), s.repository(), "" /* clusterID */)
 		if err != nil {
 			s.t.Fatal(err)
 		}

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/backupcmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/datacmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/inspectcmd"
@@ -75,10 +76,10 @@ func TestJSONCompat(t *testing.T) {
 		"user get":              usercmd.UserJSON{},
 		"user list":             []usercmd.UserJSON{},
 		"user set":              usercmd.UsersSetJSON{},
-		"backup create":         contentsJSON{},
-		"backup list":           backupsJSON{},
-		"backup verify":         contentsJSON{},
-		"backup verify --all":   verifiedJSON{},
+		"backup create":         backupcmd.ContentsJSON{},
+		"backup list":           backupcmd.BackupsJSON{},
+		"backup verify":         backupcmd.ContentsJSON{},
+		"backup verify --all":   backupcmd.VerifiedJSON{},
 		"bench":                 bench.Result{},
 		"bench --during-moves":  bench.MovesResult{},
 		"check":                 checkJSON{},

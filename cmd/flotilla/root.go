@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/backupcmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/datacmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/inspectcmd"
@@ -105,9 +106,9 @@ once.`,
 	add("services", "Operate services that use the cluster:", newPartitionsCommand(g))
 	add("inspect", "Inspect the cluster:", inspectcmd.NewStatusCommand(g), inspectcmd.NewEventsCommand(g), inspectcmd.NewExplainCommand(g), newPlanCommand(g), inspectcmd.NewSlowCommand(g), inspectcmd.NewTopCommand(g),
 		inspectcmd.NewUsageCommand(g), inspectcmd.NewDebugCommand(g))
-	add("manage", "Manage and repair the cluster:", newNodeCommand(g), newGroupCommand(g), newShardCommand(g), newMoveCommand(g), newSettingsCommand(g), newConfigCommand(g), newBackupCommand(g), newUpgradeCommand(g), usercmd.NewEtcdCommand(g))
+	add("manage", "Manage and repair the cluster:", newNodeCommand(g), newGroupCommand(g), newShardCommand(g), newMoveCommand(g), newSettingsCommand(g), newConfigCommand(g), backupcmd.NewBackupCommand(g), newUpgradeCommand(g), usercmd.NewEtcdCommand(g))
 	add("switch", "Come from Redis, switch to another cluster, or leave:",
-		newImportCommand(g), newFollowCommand(g), newFreezeCommand(g), newTakeOverCommand(g), newExportCommand())
+		backupcmd.NewImportCommand(g), backupcmd.NewFollowCommand(g), backupcmd.NewFreezeCommand(g), backupcmd.NewTakeOverCommand(g), backupcmd.NewExportCommand())
 	add("rights", "Manage users and their rights:", usercmd.NewUserCommand(g), usercmd.NewAccessCommand(g))
 	add("measure", "Measure and verify:", newBenchCommand(g), newCheckCommand(g), newVerifyCommand(g))
 	root.AddCommand(newVersionCommand(g))

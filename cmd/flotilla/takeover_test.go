@@ -4,29 +4,12 @@ import (
 	"context"
 	"io"
 	"os"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
-
-func TestNoLossIsPromisedOnlyAfterAnObservedFreeze(t *testing.T) {
-	for _, c := range []struct {
-		frozen, sawFreeze bool
-		want              string
-	}{
-		{frozen: true, sawFreeze: true, want: "No write is lost"},
-		{frozen: true, sawFreeze: false, want: "Writes are lost only if that was undone later"},
-		{frozen: false, sawFreeze: true, want: "are lost"},
-		{frozen: false, sawFreeze: false, want: "are lost"},
-	} {
-		if got := lossText(&backup.Record{Frozen: c.frozen}, c.sawFreeze); !strings.HasSuffix(got, c.want) {
-			t.Errorf("frozen %v, seen %v: %q, want %q", c.frozen, c.sawFreeze, got, c.want)
-		}
-	}
-}
 
 // standbyOf returns a standby that has followed the archive in dir. Its flotilla follow command has stopped.
 func (c testCluster) standbyOf(dir string) testCluster {

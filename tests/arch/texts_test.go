@@ -69,8 +69,8 @@ var otherTextMatches = map[string][]string{
 		"raft/rsm/backup.go:readBackupHead",
 	},
 	"it lays out any message, or avoids printing something twice": {
-		"cmd/flotilla/backupverify.go:verifyFiles",
-		"cmd/flotilla/import.go:listProblems",
+		"cmd/flotilla/internal/backupcmd/backupverify.go:verifyFiles",
+		"cmd/flotilla/internal/backupcmd/import.go:listProblems",
 		"cmd/flotilla/internal/inspectcmd/status.go:printConcerns",
 		"internal/base/datadir/stores.go:WrapError",
 		"internal/ops/admin/client.go:OneLine",

@@ -1,4 +1,4 @@
-package main
+package backupcmd
 
 import (
 	"context"
@@ -104,7 +104,7 @@ them afterwards. "flotilla user set --file" replaces the users that exist alread
 				return err
 			}
 			defer repo.Close()
-			records, err := findUsers(c.Context(), repo, clusterID)
+			records, err := FindUsers(c.Context(), repo, clusterID)
 			if err != nil {
 				return err
 			}
@@ -116,8 +116,8 @@ them afterwards. "flotilla user set --file" replaces the users that exist alread
 	return command
 }
 
-// findUsers chooses the records as a restore does. clusterID may be empty.
-func findUsers(ctx context.Context, repo *repository.Repository, clusterID string) (none backup.UsersRecords, err error) {
+// FindUsers chooses the records as a restore does. clusterID may be empty.
+func FindUsers(ctx context.Context, repo *repository.Repository, clusterID string) (none backup.UsersRecords, err error) {
 	records, err := backup.LoadRecords(ctx, repo)
 	if errors.Is(err, repository.ErrDamaged) {
 		return none, fmt.Errorf("the users are unknown, because a record is damaged: %w", err)

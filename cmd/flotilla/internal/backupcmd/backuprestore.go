@@ -1,4 +1,4 @@
-package main
+package backupcmd
 
 import (
 	"cmp"
@@ -26,13 +26,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// restorePoint holds the flags that select a backup, or a time in an archive.
-type restorePoint struct {
+// RestorePoint holds the flags that select a backup, or a time in an archive.
+type RestorePoint struct {
 	name       string
 	timeText   string
 	occurrence int
 	clusterID  string
-	tempDir    string
+	TempDir    string
 
 	// omitsArchive is true if the restore leaves out archived writes: the method plan has chosen the last backup by
 	// default, and an archive continues after that backup.
@@ -41,16 +41,16 @@ type restorePoint struct {
 	usersRecords backup.UsersRecords
 }
 
-func (m *restorePoint) addFlags(c *cobra.Command) {
+func (m *RestorePoint) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&m.name, "backup", "", "`NAME` of the backup, see flotilla backup list (default: the last one)")
 	c.Flags().StringVar(&m.timeText, "at", "", "go back to this `TIME`, such as 2026-12-20T14:03:07Z. It must be covered by an archive")
 	c.Flags().IntVar(&m.occurrence, "occurrence", 0, "if --at is ambiguous because clocks were wrong, restore the `N`th match. Without it, the command lists them")
 	c.Flags().StringVar(&m.clusterID, "cluster", "", "`ID` of the cluster, if several have stored backups there (default: the one that owns the location)")
-	c.Flags().StringVar(&m.tempDir, "temp", "", "`DIR` for temporary files, about as large as the data (default: the system's)")
+	c.Flags().StringVar(&m.TempDir, "temp", "", "`DIR` for temporary files, about as large as the data (default: the system's)")
 }
 
 // check returns an error if the flags are wrong, whatever the location has.
-func (m *restorePoint) check() error {
+func (m *RestorePoint) check() error {
 	if m.name != "" && m.timeText != "" {
 		return cli.Usagef("--backup and --at cannot be used together")
 	}
@@ -65,7 +65,7 @@ func (m *restorePoint) check() error {
 	return err
 }
 
-func (m *restorePoint) parseTime() (time.Time, error) {
+func (m *RestorePoint) parseTime() (time.Time, error) {
 	t, err := time.Parse(time.RFC3339, m.timeText)
 	if err != nil {
 		return t, cli.Usagef("--at %q: want a time with its zone, such as 2026-12-20T14:03:07Z", m.timeText)
@@ -75,7 +75,7 @@ func (m *restorePoint) parseTime() (time.Time, error) {
 
 // plan selects the records that are needed for the restore. owner is the ID of the cluster that owns the location.
 // Warnings go to stderr.
-func (m *restorePoint) plan(records []*backup.Record, owner string, stderr io.Writer) (name string, p *backup.Plan, err error) {
+func (m *RestorePoint) plan(records []*backup.Record, owner string, stderr io.Writer) (name string, p *backup.Plan, err error) {
 	if err := m.check(); err != nil {
 		return "", nil, err
 	}
@@ -122,7 +122,7 @@ func warnOfArchive(stderr io.Writer, records []*backup.Record, last *backup.Reco
 
 // planAt implements the method plan for --at. If the clocks showed that time more than once, the returned name identifies the
 // occurrence.
-func (m *restorePoint) planAt(records []*backup.Record, owner string, stderr io.Writer) (name string, p *backup.Plan, err error) {
+func (m *RestorePoint) planAt(records []*backup.Record, owner string, stderr io.Writer) (name string, p *backup.Plan, err error) {
 	restoreTime, err := m.parseTime()
 	if err != nil {
 		return "", nil, err
@@ -146,15 +146,15 @@ func (m *restorePoint) planAt(records []*backup.Record, owner string, stderr io.
 }
 
 // confirm asks whether a restore may leave out the writes of an archive. Call it after all checks that need no data.
-func (m *restorePoint) confirm(c *cobra.Command, isDryRun bool) error {
+func (m *RestorePoint) confirm(c *cobra.Command, isDryRun bool) error {
 	if !m.omitsArchive || isDryRun {
 		return nil
 	}
 	return cli.Confirm(c, "The writes after this backup will not be restored.")
 }
 
-// find reads the records at a location, and calls the method plan.
-func (m *restorePoint) find(ctx context.Context, repo *repository.Repository, stderr io.Writer) (name string, p *backup.Plan, err error) {
+// Find reads the records at a location, and calls the method plan.
+func (m *RestorePoint) Find(ctx context.Context, repo *repository.Repository, stderr io.Writer) (name string, p *backup.Plan, err error) {
 	records, err := backup.LoadRecords(ctx, repo)
 	if err != nil {
 		return "", nil, err
@@ -170,10 +170,10 @@ func (m *restorePoint) find(ctx context.Context, repo *repository.Repository, st
 	return name, p, nil
 }
 
-// rebuild reconstructs the cluster's data in a temporary directory, and passes it to the function use. It shows the
+// Rebuild reconstructs the cluster's data in a temporary directory, and passes it to the function use. It shows the
 // progress on out.
-func (m *restorePoint) rebuild(ctx context.Context, repo *repository.Repository, name string, p *backup.Plan, out io.Writer, use func(*backup.RebuiltCluster) error) error {
-	dir, remove, err := backupjob.TempDir(m.tempDir)
+func (m *RestorePoint) Rebuild(ctx context.Context, repo *repository.Repository, name string, p *backup.Plan, out io.Writer, use func(*backup.RebuiltCluster) error) error {
+	dir, remove, err := backupjob.TempDir(m.TempDir)
 	if err != nil {
 		return err
 	}
@@ -196,7 +196,7 @@ func rebuildIn(ctx context.Context, dir string, repo *repository.Repository, nam
 func newBackupRestoreCommand(g *cli.Globals) *cobra.Command {
 	var (
 		location locationFlags
-		point    restorePoint
+		point    RestorePoint
 		live     liveRestoreFlags
 		users    restoredUsers
 		bump     cli.RevisionBump = store.RestoreIncrement
@@ -250,7 +250,7 @@ writes nothing, unless you add --keep-existing.`,
 				return err
 			}
 			defer nodes.Close()
-			name, p, err := point.find(ctx, repo, c.ErrOrStderr())
+			name, p, err := point.Find(ctx, repo, c.ErrOrStderr())
 			if err != nil {
 				return err
 			}
@@ -267,7 +267,7 @@ writes nothing, unless you add --keep-existing.`,
 				if err := point.confirm(c, live.DryRun); err != nil {
 					return err
 				}
-				err := point.rebuild(ctx, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
+				err := point.Rebuild(ctx, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
 					b.RaiseRevisions(int64(bump))
 					return live.restore(c, b, nodes)
 				})
@@ -284,7 +284,7 @@ writes nothing, unless you add --keep-existing.`,
 				if err := backup.CheckEmpty(ctx, name, nodes); err != nil {
 					return err
 				}
-				return point.rebuild(ctx, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error { return countAll(c, b) })
+				return point.Rebuild(ctx, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error { return countAll(c, b) })
 			}
 			if err := restoreAll(c, &point, repo, name, p, nodes, bump, &users); err != nil {
 				return err
@@ -292,7 +292,7 @@ writes nothing, unless you add --keep-existing.`,
 			if err := users.finish(c, args[0]); err != nil {
 				return err
 			}
-			printTakeOverHint(c, repo, nodes, args[0])
+			PrintTakeOverHint(c, repo, nodes, args[0])
 			return nil
 		},
 	}
@@ -305,9 +305,9 @@ writes nothing, unless you add --keep-existing.`,
 	return command
 }
 
-// printTakeOverHint explains how the restored cluster can store backups at the location that it was restored from.
+// PrintTakeOverHint explains how the restored cluster can store backups at the location that it was restored from.
 // It is only a hint, and not done automatically, because the original cluster is often still running.
-func printTakeOverHint(c *cobra.Command, repo *repository.Repository, cluster backup.Cluster, dest string) {
+func PrintTakeOverHint(c *cobra.Command, repo *repository.Repository, cluster backup.Cluster, dest string) {
 	owner, err := repo.Owner(c.Context())
 	if err == nil {
 		var m *shardmap.Map
@@ -326,10 +326,10 @@ func printTakeOverHint(c *cobra.Command, repo *repository.Repository, cluster ba
 
 // restoreAll restores the whole backup. It reads the backup before it closes the cluster to clients, because the
 // backup may turn out to be damaged.
-func restoreAll(c *cobra.Command, point *restorePoint, repo *repository.Repository, name string, p *backup.Plan, nodes *admin.Nodes,
+func restoreAll(c *cobra.Command, point *RestorePoint, repo *repository.Repository, name string, p *backup.Plan, nodes *admin.Nodes,
 	bump cli.RevisionBump, users *restoredUsers) error {
 	ctx := c.Context()
-	dir, remove, err := backupjob.TempDir(point.tempDir)
+	dir, remove, err := backupjob.TempDir(point.TempDir)
 	if err != nil {
 		return err
 	}

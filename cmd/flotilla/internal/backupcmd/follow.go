@@ -1,4 +1,4 @@
-package main
+package backupcmd
 
 import (
 	"context"
@@ -46,20 +46,20 @@ func (f *followFlags) withFollower(c *cobra.Command, g *cli.Globals, use func(*s
 
 // linePrinter returns a Printf-like function that appends a newline. It is safe for concurrent use.
 func linePrinter(out io.Writer) func(format string, args ...any) {
-	out = &lockedWriter{out: out}
+	out = &LockedWriter{Out: out}
 	return func(format string, args ...any) { fmt.Fprintf(out, format+"\n", args...) }
 }
 
-// lockedWriter makes a writer safe for concurrent use.
-type lockedWriter struct {
+// LockedWriter makes a writer safe for concurrent use.
+type LockedWriter struct {
 	mu  sync.Mutex // mu serializes the writes.
-	out io.Writer
+	Out io.Writer
 }
 
-func (w *lockedWriter) Write(p []byte) (int, error) {
+func (w *LockedWriter) Write(p []byte) (int, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.out.Write(p)
+	return w.Out.Write(p)
 }
 
 // stagePrinter returns a function that starts to show the progress of one step of a command on out.
@@ -70,7 +70,7 @@ func stagePrinter(out io.Writer) func(verb string) (backup.Progress, func()) {
 	}
 }
 
-func newFollowCommand(g *cli.Globals) *cobra.Command {
+func NewFollowCommand(g *cli.Globals) *cobra.Command {
 	var f followFlags
 	command := &cobra.Command{
 		Use:   "follow LOCATION",

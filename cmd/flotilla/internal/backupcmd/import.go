@@ -1,4 +1,4 @@
-package main
+package backupcmd
 
 import (
 	"context"
@@ -29,7 +29,7 @@ type importFlags struct {
 	dryRun bool
 }
 
-func newImportCommand(g *cli.Globals) *cobra.Command {
+func NewImportCommand(g *cli.Globals) *cobra.Command {
 	var f importFlags
 	command := &cobra.Command{
 		Use:   "import SOURCE...",

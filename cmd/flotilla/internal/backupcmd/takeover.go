@@ -1,4 +1,4 @@
-package main
+package backupcmd
 
 import (
 	"cmp"
@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 )
 
-func newTakeOverCommand(g *cli.Globals) *cobra.Command {
+func NewTakeOverCommand(g *cli.Globals) *cobra.Command {
 	var (
 		f followFlags
 		o standby.TakeOverOptions

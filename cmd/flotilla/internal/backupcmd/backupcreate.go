@@ -1,4 +1,4 @@
-package main
+package backupcmd
 
 import (
 	"github.com/spf13/cobra"
@@ -47,7 +47,7 @@ keys the nodes counted, and its size.`,
 			if g.Output == "json" {
 				job.Out = job.Stderr
 				job.OnSaved = func(r *backup.Record) error {
-					return cli.WriteJSON(c.OutOrStdout(), contentsJSON{
+					return cli.WriteJSON(c.OutOrStdout(), ContentsJSON{
 						ID: r.Name, At: backup.TimeText(r.Time().UnixMilli()), Keys: backupjob.CountKeys(c.Context(), job.Cluster), Bytes: r.Bytes,
 					})
 				}

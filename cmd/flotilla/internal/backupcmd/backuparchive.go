@@ -1,4 +1,4 @@
-package main
+package backupcmd
 
 import (
 	"context"
@@ -68,7 +68,7 @@ every day too.`,
 				Repository: repo,
 				Reopen:     func(ctx context.Context) (*repository.Repository, error) { return location.open(ctx, args[0]) },
 				Retention:  keep,
-				Out:        &lockedWriter{out: c.OutOrStdout()},
+				Out:        &LockedWriter{Out: c.OutOrStdout()},
 				Stage:      stagePrinter(c.ErrOrStderr()),
 			}
 			return a.Run(ctx, interval, backup.Options{BytesPerSecond: rate})

@@ -1,4 +1,4 @@
-package main
+package backupcmd
 
 import (
 	"fmt"
@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 )
 
-func newFreezeCommand(g *cli.Globals) *cobra.Command {
+func NewFreezeCommand(g *cli.Globals) *cobra.Command {
 	var (
 		undo     bool
 		location locationFlags

@@ -1,4 +1,4 @@
-package main
+package backupcmd
 
 import (
 	"context"
@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/exporter"
 )
 
-func newExportCommand() *cobra.Command {
+func NewExportCommand() *cobra.Command {
 	var (
 		f     followFlags
 		redis cli.RedisFlags

@@ -1,4 +1,4 @@
-package main
+package backupcmd
 
 import (
 	"context"
@@ -20,7 +20,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backupjob"
 )
 
-func newBackupCommand(g *cli.Globals) *cobra.Command {
+func NewBackupCommand(g *cli.Globals) *cobra.Command {
 	return cli.NewParentCommand("backup", "Back up the cluster, and restore it",
 		`A backup has the whole cluster as it was at one point in time: all keys of all groups,
 with transactions either complete or absent. The cluster keeps serving
@@ -162,7 +162,7 @@ was added or removed.`,
 	return command
 }
 
-type backupsJSON struct {
+type BackupsJSON struct {
 	Backups  []backupJSON `json:"backups"`
 	Archived []spanJSON   `json:"archived"`
 }
@@ -189,8 +189,8 @@ type spanJSON struct {
 	ClusterID string `json:"cluster_id"`
 }
 
-func listBackups(records []*backup.Record) backupsJSON {
-	list := backupsJSON{[]backupJSON{}, []spanJSON{}}
+func listBackups(records []*backup.Record) BackupsJSON {
+	list := BackupsJSON{[]backupJSON{}, []spanJSON{}}
 	for _, r := range records {
 		if r.IsWhole() {
 			list.Backups = append(list.Backups, backupJSON{Name: r.Name, Time: backup.TimeText(r.Time().UnixMilli()), Bytes: r.Bytes, Stored: r.Stored, Groups: len(r.Groups), Release: r.Release, ClusterID: r.ClusterID})
@@ -213,7 +213,7 @@ func listBackups(records []*backup.Record) backupsJSON {
 	return list
 }
 
-func printBackups(out io.Writer, list backupsJSON) error {
+func printBackups(out io.Writer, list BackupsJSON) error {
 	clusters := make(map[string]bool)
 	for _, b := range list.Backups {
 		clusters[b.ClusterID] = true

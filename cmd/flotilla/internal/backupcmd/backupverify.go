@@ -1,4 +1,4 @@
-package main
+package backupcmd
 
 import (
 	"context"
@@ -18,7 +18,7 @@ import (
 func newBackupVerifyCommand() *cobra.Command {
 	var (
 		location locationFlags
-		point    restorePoint
+		point    RestorePoint
 		all      bool
 		g        = new(cli.Globals)
 	)
@@ -48,11 +48,11 @@ read once.`,
 			if all {
 				return verifyFiles(c, repo, g.Output == "json")
 			}
-			name, p, err := point.find(c.Context(), repo, c.ErrOrStderr())
+			name, p, err := point.Find(c.Context(), repo, c.ErrOrStderr())
 			if err != nil {
 				return err
 			}
-			return point.rebuild(c.Context(), repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
+			return point.Rebuild(c.Context(), repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
 				return verifyContents(c, b, p, g.Output == "json")
 			})
 		},
@@ -78,7 +78,7 @@ func verifyContents(c *cobra.Command, b *backup.RebuiltCluster, p *backup.Plan, 
 	case err != nil:
 		return err
 	case asJSON:
-		err = cli.WriteJSON(c.OutOrStdout(), contentsJSON{ID: b.Name, At: backup.TimeText(p.Cut), Keys: contents.Keys, Bytes: contents.Bytes,
+		err = cli.WriteJSON(c.OutOrStdout(), ContentsJSON{ID: b.Name, At: backup.TimeText(p.Cut), Keys: contents.Keys, Bytes: contents.Bytes,
 			Broken: report.ConvertAll(broken, report.BrokenKeyOf)})
 	case len(broken) > 0:
 		backupjob.PrintBrokenKeys(c.OutOrStdout(), broken)
@@ -91,8 +91,8 @@ func verifyContents(c *cobra.Command, b *backup.RebuiltCluster, p *backup.Plan, 
 	return err
 }
 
-// contentsJSON summarizes the contents of a backup.
-type contentsJSON struct {
+// ContentsJSON summarizes the contents of a backup.
+type ContentsJSON struct {
 	ID    string `json:"id"`
 	At    string `json:"at"`
 	Keys  int64  `json:"keys"` // -1 if unknown
@@ -101,8 +101,8 @@ type contentsJSON struct {
 	Broken []report.BrokenKey `json:"broken_keys,omitempty"`
 }
 
-// verifiedJSON is the result of --all.
-type verifiedJSON struct {
+// VerifiedJSON is the result of --all.
+type VerifiedJSON struct {
 	Records int           `json:"records"`
 	Damaged []damagedJSON `json:"damaged"`
 }
@@ -121,7 +121,7 @@ func verifyFiles(c *cobra.Command, repo *repository.Repository, asJSON bool) err
 	}
 	readStage := beginStage(c.ErrOrStderr(), "read")
 	defer readStage.end()
-	result := verifiedJSON{Records: len(names), Damaged: []damagedJSON{}}
+	result := VerifiedJSON{Records: len(names), Damaged: []damagedJSON{}}
 	for name, err := range repo.Verify(c.Context(), func(read int64) { readStage.progress(read, 0) }, names...) {
 		if err != nil {
 			result.Damaged = append(result.Damaged, damagedJSON{name, err.Error()})
