@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/measurecmd"
 )
 
 func TestCheckOfASoundCluster(t *testing.T) {
@@ -15,7 +17,7 @@ func TestCheckOfASoundCluster(t *testing.T) {
 		if code != exitOK {
 			t.Fatalf("check exits with %d, want success: %s%s", code, out, stderr)
 		}
-		var got checkJSON
+		var got measurecmd.CheckJSON
 		if err := json.Unmarshal([]byte(out), &got); err != nil {
 			t.Fatalf("invalid JSON: %v: %s", err, out)
 		}

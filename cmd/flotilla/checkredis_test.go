@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/measurecmd"
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
@@ -28,7 +29,7 @@ func (c testCluster) bootstrapWithLag() {
 }
 
 // checkResult runs a check that must pass, and returns its JSON.
-func (c testCluster) checkResult(flags string) (result checkJSON) {
+func (c testCluster) checkResult(flags string) (result measurecmd.CheckJSON) {
 	c.t.Helper()
 	printed := c.expect("check --duration 1s -o json "+flags, exitOK, "flotilla: covered ")
 	if err := json.NewDecoder(strings.NewReader(printed)).Decode(&result); err != nil {

@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/datacmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/inspectcmd"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/measurecmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/usercmd"
 	"github.com/flotilla-kv/flotilla/internal/ops/bench"
 	"github.com/flotilla-kv/flotilla/internal/ops/partitions"
@@ -82,7 +83,7 @@ func TestJSONCompat(t *testing.T) {
 		"backup verify --all":   backupcmd.VerifiedJSON{},
 		"bench":                 bench.Result{},
 		"bench --during-moves":  bench.MovesResult{},
-		"check":                 checkJSON{},
+		"check":                 measurecmd.CheckJSON{},
 		"config show":           cli.ConfigJSON{},
 		"etcd list":             []usercmd.EtcdJSON{},
 		"events":                []report.Event{},

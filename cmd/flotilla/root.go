@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/datacmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/inspectcmd"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/measurecmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/runcmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/usercmd"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
@@ -110,7 +111,7 @@ once.`,
 	add("switch", "Come from Redis, switch to another cluster, or leave:",
 		backupcmd.NewImportCommand(g), backupcmd.NewFollowCommand(g), backupcmd.NewFreezeCommand(g), backupcmd.NewTakeOverCommand(g), backupcmd.NewExportCommand())
 	add("rights", "Manage users and their rights:", usercmd.NewUserCommand(g), usercmd.NewAccessCommand(g))
-	add("measure", "Measure and verify:", newBenchCommand(g), newCheckCommand(g), newVerifyCommand(g))
+	add("measure", "Measure and verify:", measurecmd.NewBenchCommand(g), measurecmd.NewCheckCommand(g), measurecmd.NewVerifyCommand(g))
 	root.AddCommand(newVersionCommand(g))
 	cli.UseDecimalFlags(root)
 	root.SetVersionTemplate("{{.Version}}\n")

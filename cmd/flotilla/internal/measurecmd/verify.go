@@ -1,4 +1,4 @@
-package main
+package measurecmd
 
 import (
 	"cmp"
@@ -29,7 +29,7 @@ const (
 	verifyLineEvery = 10 * time.Second
 )
 
-func newVerifyCommand(g *cli.Globals) *cobra.Command {
+func NewVerifyCommand(g *cli.Globals) *cobra.Command {
 	var o verify.Options
 	var nodes, groups, trusted []string
 	command := &cobra.Command{

@@ -1,4 +1,4 @@
-package main
+package measurecmd
 
 import (
 	"context"
@@ -95,7 +95,7 @@ func loginAdvice(err error) string {
 const uncoveredShownMax = 5
 
 // printCoverage says which ways into the cluster the verdict covers, and which it does not.
-func printCoverage(w io.Writer, result checkJSON) {
+func printCoverage(w io.Writer, result CheckJSON) {
 	var uncovered []redisPortJSON
 	redisOps := 0
 	for _, p := range result.RedisPorts {

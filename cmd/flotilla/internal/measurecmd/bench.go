@@ -1,4 +1,4 @@
-package main
+package measurecmd
 
 import (
 	"context"
@@ -29,7 +29,7 @@ type benchOptions struct {
 	acceptLoss bool
 }
 
-func newBenchCommand(g *cli.Globals) *cobra.Command {
+func NewBenchCommand(g *cli.Globals) *cobra.Command {
 	o := &benchOptions{Globals: g}
 	command := &cobra.Command{
 		Use:   "bench",

@@ -1,4 +1,4 @@
-package main
+package measurecmd
 
 import (
 	"cmp"
@@ -30,8 +30,8 @@ type checkOptions struct {
 	htmlFile        string
 }
 
-// checkJSON is the result of flotilla check.
-type checkJSON struct {
+// CheckJSON is the result of flotilla check.
+type CheckJSON struct {
 	// Verdict is "linearizable", "not linearizable" or "undecided".
 	Verdict string `json:"verdict"`
 	Ops     int    `json:"ops"`
@@ -49,7 +49,7 @@ type checkJSON struct {
 	RedisPorts []redisPortJSON `json:"redis_ports"`
 }
 
-func newCheckCommand(g *cli.Globals) *cobra.Command {
+func NewCheckCommand(g *cli.Globals) *cobra.Command {
 	o := &checkOptions{Globals: g}
 	command := &cobra.Command{
 		Use:   "check",
@@ -181,9 +181,9 @@ func (o *checkOptions) report(out, stderr io.Writer, h *history.History, f histo
 	return errors.New("not linearizable: this is a bug in Flotilla; please report it with the operations above")
 }
 
-func (o *checkOptions) result(h *history.History, f history.Finding) checkJSON {
+func (o *checkOptions) result(h *history.History, f history.Finding) CheckJSON {
 	answers := h.AnswersByRoute()
-	return checkJSON{
+	return CheckJSON{
 		Verdict:       string(f.Verdict),
 		Ops:           len(h.Ops),
 		Unknown:       h.UnknownCount(),
@@ -196,7 +196,7 @@ func (o *checkOptions) result(h *history.History, f history.Finding) checkJSON {
 	}
 }
 
-func (o *checkOptions) print(out io.Writer, result checkJSON, f history.Finding) error {
+func (o *checkOptions) print(out io.Writer, result CheckJSON, f history.Finding) error {
 	if o.Output == "json" {
 		return cli.WriteJSON(out, result)
 	}

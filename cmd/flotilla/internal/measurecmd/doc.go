@@ -1,0 +1,2 @@
+// Package measurecmd has the commands that measure and test a cluster: bench, check and verify.
+package measurecmd
