@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/datacmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/inspectcmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/measurecmd"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/partitioncmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/usercmd"
 	"github.com/flotilla-kv/flotilla/internal/ops/bench"
 	"github.com/flotilla-kv/flotilla/internal/ops/partitions"
@@ -94,7 +95,7 @@ func TestJSONCompat(t *testing.T) {
 		"move list --queue":     []copyJSON{},
 		"node list":             []cli.NodeJSON{},
 		"partitions show":       partitions.Status{},
-		"partitions show --key": keyPartitionJSON{},
+		"partitions show --key": partitioncmd.KeyPartitionJSON{},
 		"plan":                  cli.ForesightJSON{},
 		"scan":                  datacmd.ItemJSON{},
 		"shard list":            []listedShardJSON{},

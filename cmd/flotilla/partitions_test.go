@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/client/partition"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/partitioncmd"
 	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 	"github.com/flotilla-kv/flotilla/internal/ops/partitions"
 	"github.com/flotilla-kv/flotilla/internal/partitions/plan"
@@ -243,7 +244,7 @@ func TestPartitionsShow(t *testing.T) {
 			t.Errorf("got %+v, want only partition 7 of 12", brief)
 		}
 		for _, key := range []string{"", "k", "user:42"} {
-			var got keyPartitionJSON
+			var got partitioncmd.KeyPartitionJSON
 			s.noError(json.Unmarshal([]byte(s.expect("partitions show carts -o json --key="+key, exitOK, "")), &got))
 			if want := s.status().Partitions[a.PartitionOf(key)]; got.Partition != want {
 				t.Errorf("key %q: got %+v, want %+v", key, got, want)

@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/datacmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/inspectcmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/measurecmd"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/partitioncmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/runcmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/usercmd"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
@@ -104,7 +105,7 @@ once.`,
 	}
 	add("run", "Run a cluster:", runcmd.NewDevCommand(g), runcmd.NewStartCommand(g), runcmd.NewInitCommand(g))
 	add("data", "Read and write keys:", datacmd.NewDataCommands(g)...)
-	add("services", "Operate services that use the cluster:", newPartitionsCommand(g))
+	add("services", "Operate services that use the cluster:", partitioncmd.NewPartitionsCommand(g))
 	add("inspect", "Inspect the cluster:", inspectcmd.NewStatusCommand(g), inspectcmd.NewEventsCommand(g), inspectcmd.NewExplainCommand(g), newPlanCommand(g), inspectcmd.NewSlowCommand(g), inspectcmd.NewTopCommand(g),
 		inspectcmd.NewUsageCommand(g), inspectcmd.NewDebugCommand(g))
 	add("manage", "Manage and repair the cluster:", newNodeCommand(g), newGroupCommand(g), newShardCommand(g), newMoveCommand(g), newSettingsCommand(g), newConfigCommand(g), backupcmd.NewBackupCommand(g), newUpgradeCommand(g), usercmd.NewEtcdCommand(g))

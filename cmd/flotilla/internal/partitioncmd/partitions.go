@@ -1,4 +1,4 @@
-package main
+package partitioncmd
 
 import (
 	"context"
@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/partitions"
 )
 
-func newPartitionsCommand(g *cli.Globals) *cobra.Command {
+func NewPartitionsCommand(g *cli.Globals) *cobra.Command {
 	return cli.NewParentCommand("partitions", "Show and steer the workers of a service on client/partition",
 		`A service that uses the Go package client/partition has a set of partitions,
 which its workers divide among themselves. These commands show a set, empty a

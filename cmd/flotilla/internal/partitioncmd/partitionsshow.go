@@ -1,4 +1,4 @@
-package main
+package partitioncmd
 
 import (
 	"cmp"
@@ -26,8 +26,8 @@ const (
 	setRangesMax = 4
 )
 
-// keyPartitionJSON is what "partitions show --key" prints with -o json.
-type keyPartitionJSON struct {
+// KeyPartitionJSON is what "partitions show --key" prints with -o json.
+type KeyPartitionJSON struct {
 	Key       string `json:"key"`
 	KeyBase64 string `json:"key_base64,omitempty"`
 	partitions.Partition
@@ -80,7 +80,7 @@ func showPartitionOfKey(ctx context.Context, g *cli.Globals, out io.Writer, set 
 		return err
 	}
 	if g.Output == "json" {
-		return cli.WriteJSON(out, keyPartitionJSON{Key: key, KeyBase64: cli.Base64IfBinary(key), Partition: p})
+		return cli.WriteJSON(out, KeyPartitionJSON{Key: key, KeyBase64: cli.Base64IfBinary(key), Partition: p})
 	}
 	t := cli.NewTable(out, "key", "partition", "state", "worker", "address", "detail")
 	t.Row(report.PrintableKey(key), p.ID, p.State, cmp.Or(p.Worker, "-"), cmp.Or(p.Address, "-"), cmp.Or(p.Detail, "-"))
