@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/datacmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/inspectcmd"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/managecmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/measurecmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/partitioncmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/usercmd"
@@ -92,21 +93,21 @@ func TestJSONCompat(t *testing.T) {
 		"get":                   datacmd.ItemJSON{},
 		"group list":            []cli.GroupJSON{},
 		"move list":             []cli.MoveJSON{},
-		"move list --queue":     []copyJSON{},
+		"move list --queue":     []managecmd.CopyJSON{},
 		"node list":             []cli.NodeJSON{},
 		"partitions show":       partitions.Status{},
 		"partitions show --key": partitioncmd.KeyPartitionJSON{},
 		"plan":                  cli.ForesightJSON{},
 		"scan":                  datacmd.ItemJSON{},
-		"shard list":            []listedShardJSON{},
+		"shard list":            []managecmd.ListedShardJSON{},
 		"shard move":            cli.OrderJSON{},
-		"shard list --hot":      []hotShardJSON{},
+		"shard list --hot":      []managecmd.HotShardJSON{},
 		"shard locate":          cli.LocateJSON{},
 		"slow":                  []inspectcmd.SlowJSON{},
-		"node can-stop":         canStopJSON{},
+		"node can-stop":         managecmd.CanStopJSON{},
 		"status --check":        inspectcmd.StatusCheckJSON{},
 		"status":                cli.StatusJSON{},
-		"upgrade status":        upgradeJSON{},
+		"upgrade status":        managecmd.UpgradeJSON{},
 		"version":               cli.VersionJSON{},
 		"watch":                 datacmd.ChangeJSON{},
 	} {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/inspectcmd"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/managecmd"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/goredis"
 )
@@ -66,7 +67,7 @@ func TestCostlyRequestsRankFirst(t *testing.T) {
 			time.Sleep(10 * time.Second)
 			stopCostly := repeatEvery(t, 500*time.Millisecond, test.send)
 			var busiest inspectcmd.TopJSON
-			var hot []hotShardJSON
+			var hot []managecmd.HotShardJSON
 			c.noError(json.Unmarshal([]byte(c.expect("top --sort cpu -o json", exitOK, "")), &busiest))
 			c.noError(json.Unmarshal([]byte(c.expect("shard list --hot -o json", exitOK, "")), &hot))
 			c.expect("top --interval 1s --limit 1", exitOK, "\n"+test.user+" ")

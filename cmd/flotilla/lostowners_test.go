@@ -9,6 +9,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/datacmd"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/managecmd"
 )
 
 // TestTheKeysOfALostOwnerCanBeFound follows the steps of docs/runbooks/recovery.md. The shard of an owner is random, so there are
@@ -27,7 +28,7 @@ func TestTheKeysOfALostOwnerCanBeFound(t *testing.T) {
 		}
 		c.mustRun(fmt.Sprintf("put {%s}expiring v --ttl 1h", lost.keptKey))
 		c.lose(&lost)
-		c.expect("shard remake --all --wait", exitOK, lostOwnersWarning)
+		c.expect("shard remake --all --wait", exitOK, managecmd.LostOwnersWarning)
 		for key, owner := range owners {
 			result, err := kv.Txn().If(owner.Held()).Then(client.GetOp(key)).Commit(t.Context())
 			if c.noError(err); result.Succeeded {

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/managecmd"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
@@ -19,7 +19,7 @@ func (c testCluster) createForGrowth() {
 	c.Bootstrap(3, cluster.Shape{Shards: 32, Groups: 3})
 	c.mustRun("settings set groups auto")
 	c.fill(30)
-	c.expect("move wait --balanced", exitOK, balancedText)
+	c.expect("move wait --balanced", exitOK, managecmd.BalancedText)
 }
 
 // joinTwo starts two nodes, and returns as soon as they have registered.
@@ -39,14 +39,14 @@ func (c testCluster) expectRest() {
 	}
 }
 
-func (c testCluster) listQueue(flag string) (copies []copyJSON) {
+func (c testCluster) listQueue(flag string) (copies []managecmd.CopyJSON) {
 	c.t.Helper()
 	c.noError(json.Unmarshal([]byte(c.expect("move list -o json "+flag, exitOK, "")), &copies))
 	return copies
 }
 
-func hasCopy(copies []copyJSON, kind, stage string) bool {
-	return slices.ContainsFunc(copies, func(c copyJSON) bool { return c.Kind == kind && c.Stage == stage })
+func hasCopy(copies []managecmd.CopyJSON, kind, stage string) bool {
+	return slices.ContainsFunc(copies, func(c managecmd.CopyJSON) bool { return c.Kind == kind && c.Stage == stage })
 }
 
 func TestBalancedCountsNodesThatHaveJustJoined(t *testing.T) {
@@ -77,7 +77,7 @@ func TestBalancedCountsNodesThatHaveJustJoined(t *testing.T) {
 			t.Errorf("there are %d groups, want at least one for each node", groups)
 		}
 		c.expectRest()
-		c.expect("move list", exitOK, balancedText)
+		c.expect("move list", exitOK, managecmd.BalancedText)
 	})
 }
 
@@ -98,7 +98,7 @@ func TestBalancedFailsIfWorkIsHeldBack(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.createForGrowth()
 		c.mustRun("move pause")
-		c.expect("move wait --balanced", exitOK, balancedText)
+		c.expect("move wait --balanced", exitOK, managecmd.BalancedText)
 		c.joinTwo()
 		c.expect("move wait --balanced", exitFailed, "a pause holds work back until `flotilla move resume`")
 		if queue := c.pageState().Queue; queue.Pause.Since == 0 || queue.Shards.Forecast+queue.Shards.Waiting == 0 {
@@ -107,7 +107,7 @@ func TestBalancedFailsIfWorkIsHeldBack(t *testing.T) {
 		c.mustRun("move resume", "move cancel --all")
 		c.expect("move wait --balanced", exitFailed, "a cancellation holds work back until 20")
 		c.mustRun("move resume")
-		c.expect("move wait --balanced", exitOK, balancedText)
+		c.expect("move wait --balanced", exitOK, managecmd.BalancedText)
 		c.expect("move wait --balanced 7", exitUsage, "takes no IDs")
 	})
 }
@@ -115,7 +115,7 @@ func TestBalancedFailsIfWorkIsHeldBack(t *testing.T) {
 func TestMoveListShowsShardsAndReplicas(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Bootstrap(4, cluster.Shape{Shards: 8, Groups: 8})
-		c.expect("move wait --balanced", exitOK, balancedText)
+		c.expect("move wait --balanced", exitOK, managecmd.BalancedText)
 		shard, group := c.Locate("key")
 		c.mustRun("move pause", "node drain "+c.Nodes[3].Name, fmt.Sprint("shard move ", shard, " ", 2+(group-1)%8))
 		copies := c.listQueue("--queue")
@@ -129,13 +129,4 @@ func TestMoveListShowsShardsAndReplicas(t *testing.T) {
 			t.Errorf("the JSON without a flag is %+v, want only moves of shards", moves)
 		}
 	})
-}
-
-func TestABalancedClusterShowsWhatItsLoadHoldsUp(t *testing.T) {
-	var out strings.Builder
-	busy := &flotillav1.BalanceObstacle{Kind: flotillav1.BalanceObstacle_KIND_BLOCKED, Text: "balancing by size waits"}
-	printQueueSummary(&out, &flotillav1.ListCopiesResponse{Balanced: true, Obstacles: []*flotillav1.BalanceObstacle{busy}})
-	if want := balancedText + "\n" + busy.Text + "\n"; out.String() != want {
-		t.Errorf("got %q, want %q", out.String(), want)
-	}
 }

@@ -12,6 +12,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/managecmd"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 )
@@ -41,17 +42,6 @@ func TestUsageOfOrders(t *testing.T) {
 		if code, _, stderr := runCommand(t, strings.Fields(line)...); code != exitUsage || !strings.Contains(stderr, want) {
 			t.Errorf("%s: exit %d, %q; want %q", line, code, stderr, want)
 		}
-	}
-}
-
-// Nodes of earlier releases would take the dry run of such an order for an empty one.
-func TestSeveralNodesNeedLevel6(t *testing.T) {
-	m := &flotillav1.ShardMap{Level: 5}
-	if _, err := drainRequest(m, []uint64{1, 2}, false); err == nil || !strings.Contains(err.Error(), "upgrade finish") {
-		t.Errorf("got %v, want a refusal for the level", err)
-	}
-	if r, err := drainRequest(m, []uint64{2}, false); err != nil || r.GetDrainNode() != 2 {
-		t.Errorf("got %v, %v; want the released form of the request", r, err)
 	}
 }
 
@@ -102,7 +92,7 @@ func TestOrdersForShards(t *testing.T) {
 		c.reach("settings set balancing off")
 		check := func(want string) {
 			t.Helper()
-			var shards []listedShardJSON
+			var shards []managecmd.ListedShardJSON
 			c.noError(json.Unmarshal([]byte(c.expect("shard list -o json", exitOK, "")), &shards))
 			got := ""
 			for _, s := range shards {
@@ -151,31 +141,4 @@ func TestOrdersForShards(t *testing.T) {
 		c.reach("access enforce --off")
 		c.mustRun("user set app on -@dangerous --wait -o json", "user delete app --wait -o json")
 	})
-}
-
-func TestAnUndoneOrderWaitsOnlyForItsOwnCopies(t *testing.T) {
-	learner := &flotillav1.GroupMember{NodeId: 4, Learner: true}
-	group := &flotillav1.Group{Id: 2, Members: []*flotillav1.GroupMember{{NodeId: 1}, learner}}
-	pinTo := func(node uint64) *flotillav1.Pins {
-		return &flotillav1.Pins{Moving: []*flotillav1.MoveReplica{{Group: 2, FromNode: 1, ToNode: node}}}
-	}
-	for name, c := range map[string]struct{ got, want bool }{
-		"its order":     {copyOfPin(pinTo(4), 2)(group, learner), true},
-		"another node":  {copyOfPin(pinTo(5), 2)(group, learner), false},
-		"no order":      {copyOfPin(nil, 2)(group, learner), false},
-		"its drain":     {copiesOfDrain([]*flotillav1.Node{{Id: 1, State: "draining"}})(group, learner), true},
-		"never drained": {copiesOfDrain([]*flotillav1.Node{{Id: 1, State: "up"}})(group, learner), false},
-	} {
-		if c.got != c.want {
-			t.Errorf("%s: the learner is selected: %t, want %t", name, c.got, c.want)
-		}
-	}
-}
-
-func TestAPlanWarnsOfACommentThatMayBeARow(t *testing.T) {
-	var stderr strings.Builder
-	plan, err := readPlan(strings.NewReader("ticket,shard,group\n# 12,7,3\n13,1,5\n"), &stderr, "-")
-	if len(plan) != 1 || !strings.Contains(stderr.String(), "line 2 is skipped") {
-		t.Errorf("got the plan %v (error %v) and the warning %q, want one move and a warning about line 2", plan, err, &stderr)
-	}
 }

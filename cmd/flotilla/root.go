@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/datacmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/inspectcmd"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/managecmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/measurecmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/partitioncmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/runcmd"
@@ -106,9 +107,9 @@ once.`,
 	add("run", "Run a cluster:", runcmd.NewDevCommand(g), runcmd.NewStartCommand(g), runcmd.NewInitCommand(g))
 	add("data", "Read and write keys:", datacmd.NewDataCommands(g)...)
 	add("services", "Operate services that use the cluster:", partitioncmd.NewPartitionsCommand(g))
-	add("inspect", "Inspect the cluster:", inspectcmd.NewStatusCommand(g), inspectcmd.NewEventsCommand(g), inspectcmd.NewExplainCommand(g), newPlanCommand(g), inspectcmd.NewSlowCommand(g), inspectcmd.NewTopCommand(g),
+	add("inspect", "Inspect the cluster:", inspectcmd.NewStatusCommand(g), inspectcmd.NewEventsCommand(g), inspectcmd.NewExplainCommand(g), managecmd.NewPlanCommand(g), inspectcmd.NewSlowCommand(g), inspectcmd.NewTopCommand(g),
 		inspectcmd.NewUsageCommand(g), inspectcmd.NewDebugCommand(g))
-	add("manage", "Manage and repair the cluster:", newNodeCommand(g), newGroupCommand(g), newShardCommand(g), newMoveCommand(g), newSettingsCommand(g), newConfigCommand(g), backupcmd.NewBackupCommand(g), newUpgradeCommand(g), usercmd.NewEtcdCommand(g))
+	add("manage", "Manage and repair the cluster:", managecmd.NewNodeCommand(g), managecmd.NewGroupCommand(g), managecmd.NewShardCommand(g), managecmd.NewMoveCommand(g), managecmd.NewSettingsCommand(g), managecmd.NewConfigCommand(g), backupcmd.NewBackupCommand(g), managecmd.NewUpgradeCommand(g), usercmd.NewEtcdCommand(g))
 	add("switch", "Come from Redis, switch to another cluster, or leave:",
 		backupcmd.NewImportCommand(g), backupcmd.NewFollowCommand(g), backupcmd.NewFreezeCommand(g), backupcmd.NewTakeOverCommand(g), backupcmd.NewExportCommand())
 	add("rights", "Manage users and their rights:", usercmd.NewUserCommand(g), usercmd.NewAccessCommand(g))

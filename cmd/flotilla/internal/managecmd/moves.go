@@ -1,4 +1,4 @@
-package main
+package managecmd
 
 import (
 	"context"
@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-func newMoveCommand(g *cli.Globals) *cobra.Command {
+func NewMoveCommand(g *cli.Globals) *cobra.Command {
 	return cli.NewParentCommand("move", "List, await, pause and cancel moves",
 		`List, await, pause and cancel the moves of shards and the copies of replicas.
 "flotilla shard move" starts a move.`,

@@ -1,4 +1,4 @@
-package main
+package managecmd
 
 import (
 	"cmp"
@@ -181,7 +181,7 @@ func nothingChanged(recoveries []*flotillav1.Recovery) error {
 	for i, recovery := range recoveries {
 		groups[i] = recovery.GetGroup()
 	}
-	return fmt.Errorf("nothing was changed; add --accept-loss to continue groups %s from these replicas", idsText(groups))
+	return fmt.Errorf("nothing was changed; add --accept-loss to continue groups %s from these replicas", IDsText(groups))
 }
 
 // recover starts the recovery of each group, from the replica that the method inspect has found. It tries all groups.
@@ -214,7 +214,7 @@ func requestRecovery(ctx context.Context, g *cli.Globals, r *flotillav1.RecoverG
 	return response.GetRecovery(), err
 }
 
-const lostOwnersWarning = `keys that should end with their owner stay if its records are lost; see "Keys of lost owners" in docs/runbooks/recovery.md`
+const LostOwnersWarning = `keys that should end with their owner stay if its records are lost; see "Keys of lost owners" in docs/runbooks/recovery.md`
 
 // printRecovery prints which replicas of a group are left and what may be lost.
 func printRecovery(out io.Writer, r *flotillav1.Recovery) error {
@@ -238,7 +238,7 @@ func printRecovery(out io.Writer, r *flotillav1.Recovery) error {
 	fmt.Fprintf(&b, "\nif the group continues from node %d:\n", r.GetNode())
 	fmt.Fprintf(&b, "- acknowledged writes that did not reach node %d are lost; nobody can tell how many\n", r.GetNode())
 	b.WriteString("- transactions on keys of several shards may be torn: lost in this group and kept in others, or the reverse\n")
-	b.WriteString("- " + lostOwnersWarning + "\n")
+	b.WriteString("- " + LostOwnersWarning + "\n")
 	if chosen.GetLastIndex() > chosen.GetCommit() {
 		fmt.Fprintf(&b, "- entries %d to %d of its log take effect, although they may never have been committed\n", chosen.GetCommit()+1, chosen.GetLastIndex())
 	}
@@ -260,11 +260,11 @@ func printRecovery(out io.Writer, r *flotillav1.Recovery) error {
 		b.WriteString("- the other replicas are deleted, although they may have good copies: copy their data directories first\n")
 	}
 	if len(r.GetMoving()) > 0 {
-		fmt.Fprintf(&b, "- shards %s are moving to or from the group\n", idsText(r.GetMoving()))
+		fmt.Fprintf(&b, "- shards %s are moving to or from the group\n", IDsText(r.GetMoving()))
 	}
 	fmt.Fprintf(&b, "- if the replica on node %d does not know that a shard has moved, two groups or none may serve that shard for a while: check flotilla status\n", r.GetNode())
 	if len(r.GetLostNodes()) > 0 {
-		fmt.Fprintf(&b, "- nodes %s do not answer; if one of them still runs behind a broken network, stop it, because it may answer clients with old data\n", idsText(r.GetLostNodes()))
+		fmt.Fprintf(&b, "- nodes %s do not answer; if one of them still runs behind a broken network, stop it, because it may answer clients with old data\n", IDsText(r.GetLostNodes()))
 	}
 	_, err := io.WriteString(out, b.String())
 	return err

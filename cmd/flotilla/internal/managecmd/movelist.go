@@ -1,4 +1,4 @@
-package main
+package managecmd
 
 import (
 	"cmp"
@@ -206,9 +206,9 @@ func (c listedCopy) detail() string {
 	return c.move.GetPhase()
 }
 
-// copyJSON is an element of the output of flotilla move list --queue. A field is null if it does not apply or is not
+// CopyJSON is an element of the output of flotilla move list --queue. A field is null if it does not apply or is not
 // known yet.
-type copyJSON struct {
+type CopyJSON struct {
 	// Kind is "shard" or "replica".
 	Kind    string `json:"kind"`
 	Stage   string `json:"stage"`
@@ -233,8 +233,8 @@ func (f *moveListFlags) toJSON(l moveListing) any {
 	return report.ConvertAll(l.copies(), toCopyJSON)
 }
 
-func toCopyJSON(c listedCopy) copyJSON {
-	j := copyJSON{Kind: "replica", Stage: report.StageName(c.Stage), Urgency: c.Urgency, Group: c.Group, NodeName: c.NodeName,
+func toCopyJSON(c listedCopy) CopyJSON {
+	j := CopyJSON{Kind: "replica", Stage: report.StageName(c.Stage), Urgency: c.Urgency, Group: c.Group, NodeName: c.NodeName,
 		WaitingFor: c.waitingFor(), BytesDone: c.BytesDone, BytesTotal: c.BytesTotal}
 	if c.Shard != nil {
 		j.Kind, j.Shard, j.FromGroup = "shard", c.Shard, &c.FromGroup

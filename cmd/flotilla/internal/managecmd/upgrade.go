@@ -1,4 +1,4 @@
-package main
+package managecmd
 
 import (
 	"cmp"
@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-func newUpgradeCommand(g *cli.Globals) *cobra.Command {
+func NewUpgradeCommand(g *cli.Globals) *cobra.Command {
 	return cli.NewParentCommand("upgrade", "Finish an upgrade to a new release, and show what it waits for",
 		`To upgrade a cluster, restart its nodes one after the other with the new release.
 The cluster keeps serving, and you can go back to the earlier release in the
@@ -105,7 +105,7 @@ func printUpgrade(out io.Writer, s *flotillav1.UpgradeStatus) error {
 	return nil
 }
 
-type upgradeJSON struct {
+type UpgradeJSON struct {
 	Level      uint32           `json:"level"`
 	Next       uint32           `json:"next"`
 	Nodes      []nodeLevelJSON  `json:"nodes"`
@@ -128,8 +128,8 @@ type groupLevelJSON struct {
 	Problem string `json:"problem"`
 }
 
-func toUpgradeJSON(s *flotillav1.UpgradeStatus) upgradeJSON {
-	return upgradeJSON{Level: s.Level, Next: s.Next,
+func toUpgradeJSON(s *flotillav1.UpgradeStatus) UpgradeJSON {
+	return UpgradeJSON{Level: s.Level, Next: s.Next,
 		Nodes: report.ConvertAll(s.Nodes, func(n *flotillav1.NodeLevel) nodeLevelJSON {
 			return nodeLevelJSON{ID: n.NodeId, Name: n.Name, Version: n.Version, Supports: n.Highest, Prepared: n.Prepared, Problem: n.Problem}
 		}),

@@ -1,4 +1,4 @@
-package main
+package managecmd
 
 import (
 	"fmt"
@@ -15,8 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-// canStopJSON is the result of node can-stop.
-type canStopJSON struct {
+// CanStopJSON is the result of node can-stop.
+type CanStopJSON struct {
 	report.StopVerdict
 	// Nodes has the names of the nodes that were assumed to stop, besides those in maintenance.
 	Nodes []string `json:"nodes"`
@@ -51,7 +51,7 @@ use "flotilla node maintain".`,
 		if err := cli.CheckNotNegative("--wait", *wait); err != nil {
 			return err
 		}
-		var result canStopJSON
+		var result CanStopJSON
 		err := cli.AwaitStatus(c, g, *wait, func(s *flotillav1.ClusterStatus) (obstacles []string, err error) {
 			result, err = canStop(s, args, *zones)
 			return result.Obstacles, err
@@ -69,7 +69,7 @@ use "flotilla node maintain".`,
 
 // canStop decides whether the named nodes, and all nodes in the zones, can stop together. It looks the names up in the
 // status instead of the map, so that it works without the config group.
-func canStop(s *flotillav1.ClusterStatus, names, zones []string) (result canStopJSON, _ error) {
+func canStop(s *flotillav1.ClusterStatus, names, zones []string) (result CanStopJSON, _ error) {
 	nodes := report.ConvertAll(s.Nodes, (*flotillav1.NodeStatus).GetNode)
 	var ids, unzoned []uint64
 	for _, name := range names {
@@ -100,7 +100,7 @@ func canStop(s *flotillav1.ClusterStatus, names, zones []string) (result canStop
 	return result, nil
 }
 
-func printCanStop(out io.Writer, format string, r canStopJSON) error {
+func printCanStop(out io.Writer, format string, r CanStopJSON) error {
 	if format == "json" {
 		return cli.WriteJSON(out, r)
 	}

@@ -1,4 +1,4 @@
-package main
+package managecmd
 
 import (
 	"context"
@@ -240,19 +240,19 @@ func (l shardList) pinOf(shard uint64) uint64 {
 	return 0
 }
 
-// listedShardJSON is a shard with its pin.
-type listedShardJSON struct {
+// ListedShardJSON is a shard with its pin.
+type ListedShardJSON struct {
 	cli.ShardJSON
 	// PinnedTo is a group, 0 if the shard is not pinned, and -1 if that is unknown.
 	PinnedTo int64 `json:"pinned_to"`
 }
 
-func (l shardList) toJSON() []listedShardJSON {
-	return report.ConvertAll(l.shards, func(s *flotillav1.ShardStatus) listedShardJSON {
+func (l shardList) toJSON() []ListedShardJSON {
+	return report.ConvertAll(l.shards, func(s *flotillav1.ShardStatus) ListedShardJSON {
 		if l.config == nil {
-			return listedShardJSON{cli.ToShardJSON(s), -1}
+			return ListedShardJSON{cli.ToShardJSON(s), -1}
 		}
-		return listedShardJSON{cli.ToShardJSON(s), int64(l.pinOf(s.Shard))}
+		return ListedShardJSON{cli.ToShardJSON(s), int64(l.pinOf(s.Shard))}
 	})
 }
 

@@ -1,4 +1,4 @@
-package main
+package managecmd
 
 import (
 	"context"
@@ -33,7 +33,7 @@ func getVersions(ctx context.Context, g *cli.Globals, _ []string) (*flotillav1.C
 	return g.Cluster.StatusWithVersions(ctx)
 }
 
-func newNodeCommand(g *cli.Globals) *cobra.Command {
+func NewNodeCommand(g *cli.Globals) *cobra.Command {
 	list := newListCommand(g, "List the nodes with their addresses, replicas and versions", getVersions,
 		func(s *flotillav1.ClusterStatus) any { return report.ConvertAll(s.Nodes, cli.ToNodeJSON) },
 		func(out io.Writer, s *flotillav1.ClusterStatus) error {
@@ -47,7 +47,7 @@ LEVEL is the one that its files are prepared for; see "flotilla upgrade".`
 		list, newCanStopCommand(g), newDrainCommand(g), newMaintainCommand(g), newRemoveNodeCommand(g), newScaleCommand(g))
 }
 
-func newGroupCommand(g *cli.Globals) *cobra.Command {
+func NewGroupCommand(g *cli.Globals) *cobra.Command {
 	list := newListCommand(g, "List the groups, their leaders and replicas", getGroups,
 		func(s *flotillav1.ClusterStatus) any { return report.ConvertAll(s.Groups, cli.ToGroupJSON) },
 		func(out io.Writer, s *flotillav1.ClusterStatus) error { return inspectcmd.PrintGroups(out, s.Groups) })
@@ -59,7 +59,7 @@ shard.`,
 		newTransferCommand(g), newRecoverCommand(g))
 }
 
-func newShardCommand(g *cli.Globals) *cobra.Command {
+func NewShardCommand(g *cli.Globals) *cobra.Command {
 	list := newShardListCommand(g)
 	addHotFlag(g, list)
 	var keys cli.KeySyntax
@@ -124,7 +124,7 @@ func locate(s *flotillav1.ClusterStatus, key string) (cli.LocateJSON, error) {
 	return placement, nil
 }
 
-func newConfigCommand(g *cli.Globals) *cobra.Command {
+func NewConfigCommand(g *cli.Globals) *cobra.Command {
 	show := cli.WithOutput(g, &cobra.Command{
 		Use:   "show [NUM]",
 		Short: "Show a config: the shards and nodes of each group",

@@ -1,4 +1,4 @@
-package main
+package managecmd
 
 import (
 	"cmp"
@@ -34,7 +34,7 @@ func addHotFlag(g *cli.Globals, list *cobra.Command) {
 			return err
 		}
 		if groups := groupsWithoutLeader(s); len(groups) > 0 {
-			fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: the list may lack the shards of groups %s, which have no leader\n", idsText(groups))
+			fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: the list may lack the shards of groups %s, which have no leader\n", IDsText(groups))
 		}
 		shards := shardsByLoad(s.Loads)
 		if g.Output == "json" {
@@ -54,7 +54,7 @@ func groupsWithoutLeader(s *flotillav1.ClusterStatus) (groups []uint64) {
 	return groups
 }
 
-type hotShardJSON struct {
+type HotShardJSON struct {
 	Shard      uint64 `json:"shard"`
 	Group      uint64 `json:"group"`
 	ReadsPerS  uint64 `json:"reads_per_s"`
@@ -86,20 +86,20 @@ type hotKeyJSON struct {
 }
 
 // shardsByLoad returns the shards of all groups, the costliest first.
-func shardsByLoad(groups []*flotillav1.GroupLoad) []hotShardJSON {
-	shards := make([]hotShardJSON, 0)
+func shardsByLoad(groups []*flotillav1.GroupLoad) []HotShardJSON {
+	shards := make([]HotShardJSON, 0)
 	for _, g := range groups {
 		sum := uint64(0)
 		for _, s := range g.Shards {
 			sum += loadOf(s)
 		}
 		for _, s := range g.Shards {
-			shards = append(shards, hotShardJSON{Shard: s.Shard, Group: g.Group, ReadsPerS: s.ReadsPerS, WritesPerS: s.WritesPerS, BytesPerS: s.BytesPerS,
+			shards = append(shards, HotShardJSON{Shard: s.Shard, Group: g.Group, ReadsPerS: s.ReadsPerS, WritesPerS: s.WritesPerS, BytesPerS: s.BytesPerS,
 				CostUsPerS: cost.Micros(s.ReadsPerS+s.WritesPerS, s.BytesPerS, s.TimedUsPerS),
 				Load:       loadOf(s), Share: float64(loadOf(s)) / float64(max(sum, 1)), HotKeys: report.ConvertAll(s.HotKeys, toHotKeyJSON)})
 		}
 	}
-	slices.SortFunc(shards, func(a, b hotShardJSON) int {
+	slices.SortFunc(shards, func(a, b HotShardJSON) int {
 		return cmp.Or(cmp.Compare(b.CostUsPerS, a.CostUsPerS), cmp.Compare(a.Shard, b.Shard))
 	})
 	return shards
@@ -118,7 +118,7 @@ func toHotKeyJSON(k *flotillav1.HotKey) hotKeyJSON {
 	return hot
 }
 
-func printHot(out io.Writer, shards []hotShardJSON) error {
+func printHot(out io.Writer, shards []HotShardJSON) error {
 	t := cli.NewTable(out, "shard", "group", "reads/s", "writes/s", "bytes/s", "load", "of group", "cpu", "hottest keys")
 	for _, s := range shards {
 		var keys []string

@@ -1,4 +1,4 @@
-package main
+package managecmd
 
 import (
 	"context"
@@ -19,7 +19,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/verify"
 )
 
-func newSettingsCommand(g *cli.Globals) *cobra.Command {
+func NewSettingsCommand(g *cli.Globals) *cobra.Command {
 	get := func(ctx context.Context, g *cli.Globals, _ []string) (*flotillav1.ClusterSettings, error) {
 		return admin.CallSettings(ctx, &g.Cluster, flotillav1.SettingsClient.GetSettings, new(flotillav1.GetSettingsRequest))
 	}
