@@ -172,9 +172,24 @@ func (c *Closure) refusal() *Answer {
 		}
 		return &Answer{Refused: CodeInvalid, ReadOnly: true, Message: protocol.ReadOnlyPrefix + c.String() + ": the cluster takes writes when that is finished"}
 	case ForFreeze:
-		return Refuse(CodeUnavailable, "the cluster is "+protocol.FreezeText(c.Name))
+		return Refuse(CodeUnavailable, "the cluster is "+freezeText(c.Name))
 	}
 	return Refuse(CodeUnavailable, c.String()+": the cluster serves when that is complete")
+}
+
+// freezeText is a deliberate copy of protocol.FreezeText, which reports show and which may be reworded. This one is a
+// part of answers, so it is frozen.
+func freezeText(name string) string {
+	if successor, replaced := protocol.Successor(name); replaced {
+		return "frozen, because cluster " + successor + " has replaced it"
+	}
+	switch name {
+	case protocol.Exported:
+		return "frozen, because it was exported to a Redis"
+	case protocol.Thawing:
+		return "frozen until flotilla freeze --undo has finished"
+	}
+	return "frozen for a switch to another cluster"
 }
 
 // refuseSuperseded returns the answer to a command with an outdated round.

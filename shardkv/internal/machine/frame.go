@@ -26,6 +26,17 @@ type Frame struct {
 
 func (*Frame) isCommand() {}
 
+// A command of a frame is refused beyond these limits. Package frame has the same ones for clients and leaders. The
+// copies are deliberate: those may be tuned, and these are frozen.
+const (
+	// frameOpsMax limits the operations of a command.
+	frameOpsMax = 16
+	// frameValueBytesMax limits a value that a command returns.
+	frameValueBytesMax = 16 << 10
+	// frameAnswerBytesMax limits the answers to the commands before it.
+	frameAnswerBytesMax = 256 << 10
+)
+
 func (c *Frame) encode(e *encoder) {
 	e.uint(uint64(c.Shard))
 	c.Session.encode(e)
@@ -41,7 +52,7 @@ func AppendOps(ops []Op, c frame.Command) (_ []Op, ok bool) {
 	var o frame.Op
 	for body, n := c.Body, 0; len(body) > 0; n++ {
 		body, ok = o.Cut(body)
-		if !ok || !o.HasAllowedOptions() || n == frame.OpsMax {
+		if !ok || !o.HasAllowedOptions() || n == frameOpsMax {
 			return ops, false
 		}
 		ops = append(ops, Op{})
@@ -95,8 +106,8 @@ func (r *Result) appendTo(answers []byte) []byte {
 
 // frameMemory holds buffers that the commands of a frame reuse. It is pooled, because a node has thousands of groups.
 type frameMemory struct {
-	ops     [frame.OpsMax]Op
-	results [frame.OpsMax]Result
+	ops     [frameOpsMax]Op
+	results [frameOpsMax]Result
 	answers []byte
 	// stored is a buffer for reading a record.
 	stored []byte
@@ -133,7 +144,7 @@ func (m *Machine) applyFrame(b *statestore.Batch, c *Frame) (*Answer, error) {
 	var laneOrder frame.RefusalTracker
 	workMax := m.scratch.workBytes + frameWorkBytesMax
 	for _, command := range frame.Commands(c.Commands) {
-		hasRoom := m.scratch.workBytes < workMax && len(memory.answers) < frame.WriteAnswerBytesMax
+		hasRoom := m.scratch.workBytes < workMax && len(memory.answers) < frameAnswerBytesMax
 		ran := false
 		if laneOrder.Allows(command.Head) && !command.IsSkipped() && hasRoom {
 			ran, err = m.applyFrameCommand(b, command, memory)
@@ -192,7 +203,7 @@ func (m *Machine) returnsLargeValue(b *statestore.Batch, sh *Shard, ops []Op) (b
 		if err != nil {
 			return true, err
 		}
-		if exists && x.size(&r) > frame.CommandBytesMax {
+		if exists && x.size(&r) > frameValueBytesMax {
 			return true, nil
 		}
 	}

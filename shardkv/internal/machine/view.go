@@ -94,6 +94,8 @@ func (v *shardView) decode(b []byte, ok bool, err error) (Record, bool, error) {
 
 // Limits of one page of a scan. The page ends at the first limit that is reached. It has at least one key, unless the
 // span has none, or the scan reads pageReadBytesMax of expired values first.
+//
+// Scans in log entries have these limits too, so they are frozen. To tune reads, give those their own.
 const (
 	scanKeysDefault = 1_000
 	scanKeysMax     = 10_000
