@@ -8,7 +8,7 @@ func allMutants() []*mutant {
 		coreMutants(), nodeMutants(), storeMutants(), lookupMutants(), keyMutants(), moveMutants(), respMutants(), differenceMutants(), redisCrowdMutants(),
 		admitMutants(), memoryMutants(),
 		costMutants(), crowdMutants(), trafficMutants(),
-		commandMutants(), nameMutants(), diskMutants(), damageMutants(), blockMutants(), blobMutants(), compareMutants(), levelMutants(), frozenConfigMutants(), upgradeMutants(), coordinatorMutants(),
+		commandMutants(), nameMutants(), diskMutants(), damageMutants(), blockMutants(), blobMutants(), compareMutants(), levelMutants(), frozenConfigMutants(), frozenEntryMutants(), upgradeMutants(), coordinatorMutants(),
 		failoverMutants(), notificationMutants(),
 		watchedKeyMutants(),
 		scriptMutants(),

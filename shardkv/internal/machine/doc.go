@@ -5,7 +5,7 @@
 // [Machine.Apply] is a pure step. It takes a log entry, writes to a batch of the state store, and returns an [Answer]
 // for each command. The same entries produce the same bytes at every replica, no matter how entries were batched or
 // when a replica was restarted. Replicas of different releases run in one group, so the records and answers that an
-// entry produces must not change by a byte, not even in the text of a refusal. TestReleasedBytes guards this.
+// entry produces must not change by a byte, not even in the text of a refusal. See "What is frozen".
 //
 // The package therefore has no clock, no goroutines, no network and no wire types. Package
 // shardkv supplies them: it feeds entries in, and publishes what [Machine.Committed] returns.
@@ -74,6 +74,49 @@
 // So all replicas change at the same entry, and an entry that is replayed after a restart has the same effect as the
 // first time.
 // A build supports all levels up to protocol.Highest, and stops at an entry or record of a higher one.
+//
+// # What is frozen
+//
+// All code that [Machine.Apply], [Machine.Finish] and [Machine.Reload] reach is frozen: it may be rewritten, but another
+// result needs a new feature level. That includes:
+//
+//   - Limits, costs and quotas, such as how many expired keys an entry removes, or how many keys a scan returns.
+//   - What it uses of other packages: names (keyname, lockqueue.IsKey), formats (frame, largestring, ownership.IsMark),
+//     the size of a string's pages, some of package limits, and the rules for freezes and imports in package protocol.
+//
+// If other code shares a rule and may want to tune it, this package has its own copy; see frameOpsMax and freezeText.
+//
+// These parts are free:
+//
+//   - Reads, estimates, and building the pages of a move or a backup. No entry reaches them. freeFiles in frozen_test.go
+//     lists their files. Reads share view.go with entries, so that file is frozen.
+//   - What entries keep only in memory, as long as no record or answer depends on it: the history for watches, the cache
+//     of names, last_writes.go, the filter in paged_keys.go, prefetching and buffers.
+//
+// Three tests guard this:
+//
+//	TestReleasedBytes                fixed histories give the released bytes, also with restarts, and apply all that
+//	                                 an entry can have
+//	TestReleasedLimits               limits have their released values
+//	TestApplyReachesOnlyFrozenCode   entries reach no free file, and no unlisted limit or name of another package
+//
+// # Adding a kind of entry
+//
+//  1. Describe it at a feature level that is not released yet, in package protocol. Propose it only from that level on.
+//  2. In command.go, give it an unused number, and cases in EncodeCommand and decodeCommand. Its type needs isCommand.
+//  3. Apply it in Machine.applyCommand, and refuse it below its level. If it reads or writes values, add it to the check of
+//     the entry's work there.
+//  4. Say in Closure.Refuse whether a closed group takes it. By default it does.
+//  5. Change keys through the type effects, which tells moves, watches and the expiry index. For a new kind of record,
+//     see keys.go, restore.go and deleteCopy.
+//  6. If it adds data, list it in addsAnyData (shardkv/host.go), so that a full disk refuses it. If it restores keys with
+//     pages, list it in EachLoadedKey. If clients send it, see the switches on commands in the packages requests and
+//     leader, and shardkv/damage.go.
+//  7. Add it to "Commands" below, to the seeds in fuzz_test.go, and to a history in released_test.go. Draw it only from
+//     its level on, so that the hashes of released levels stay the same.
+//
+// A new operation needs a row in operations.go, and cases in Op.encode, decodeOp, effects.do and bounds.go. It needs a
+// history too, and so does a new field or mode of a command.
 //
 // # Shards
 //

@@ -16,6 +16,9 @@ import (
 
 // releasedBytes holds, for each feature level and section, the hash of all stored bytes and answers. The first release
 // of each level computes the same hashes. The hashes of a level may change only until that level is released.
+//
+// The sections with moves take their pages from ScanCopy and TouchedSince. If those are tuned, keep the old pages here,
+// as migration.sendsNewKeys does.
 var releasedBytes = map[uint32]map[string]string{
 	1: {
 		"writes":   "9eb51143b4175b151617ba4aff5e00e5",
@@ -32,6 +35,13 @@ var releasedBytes = map[uint32]map[string]string{
 		"settled":  "5865f9dd1bd6b58406d5387cc1bcb0d9",
 		"clocks":   "23bf4a433b630ada6b2459b7d5b21f3b",
 		"txns":     "81327fe8f1ca408707656c56b21de11f",
+
+		"values":        "c8a8b825fea75758f2adf9f1e1973599",
+		"programs":      "ed58b0250c06868b1e06845db0e4cb15",
+		"steps":         "f4531de9197858fdab177946b873a3fe",
+		"closures":      "fe66b2e71840d78acf340e10f40e57e9",
+		"verifications": "937d30a15ae6946c6d5afe279a4db67d",
+		"recoveries":    "3b65214adfe6d0af494b890df557d996",
 	},
 	3: {
 		"writes":   "337557561398f059dd5cd4739a43d5a6",
@@ -43,6 +53,13 @@ var releasedBytes = map[uint32]map[string]string{
 		"txns":     "356a8c3e71a106cec30788a7f8738450",
 		"pieces":   "adbc3404f0da7359687820c18ab3e634",
 		"strings":  "c9bc3c61e80aaf59bee7d64d88d7b86f",
+
+		"values":        "7c457f6c1c5909261ab44cd297921b5d",
+		"programs":      "dd58afe45117e90c8fc1c246cf72dd77",
+		"steps":         "93b274c40df81874b6cc98d150b64ae9",
+		"closures":      "7b85147187e895238832ddd78f82d8f8",
+		"verifications": "3fc039a0bb10b6f272577a0c2a53a158",
+		"recoveries":    "d78cbdcd873cafe93fa92be1439a2070",
 	},
 	4: {
 		"writes":   "4d5884d57417525e901e86568c85e496",
@@ -54,6 +71,15 @@ var releasedBytes = map[uint32]map[string]string{
 		"txns":     "4f94785cfa3ed7f157b19e2baecfcfad",
 		"pieces":   "8828e1f64a5a420c08bbc6c201d91282",
 		"strings":  "3f18c61076348f5d50db7afbed263c02",
+
+		"values":        "c574d99efc81e5e85475d74aa3255bd0",
+		"programs":      "d5aced5828edf6f3015522a14c5c7fc4",
+		"steps":         "8ebf6da671cf7999be0a72617a74d57a",
+		"closures":      "0d41f0e1d4d201a36c30426cbc8cf820", // from 0.5.0, which reworded the refusal of a frozen group
+		"verifications": "be9a5097cf5a662de257371e71dc8938",
+		"recoveries":    "86e84de08bec779fb9475cb44f799081",
+		"frames":        "911332db7e72dc942018e5f3d66d1c99",
+		"watermarks":    "3f89bfcce201c39f90d6f16d19d0d2fe",
 	},
 	5: {
 		"writes":   "7b91b9388a992ad9dce2d00db4b81d0d",
@@ -65,6 +91,15 @@ var releasedBytes = map[uint32]map[string]string{
 		"txns":     "c4cb8cdb81ed36ad53eaf859bc9efc7f",
 		"pieces":   "5f54974a21c829d74afb2e584e151e7c",
 		"strings":  "a2871521564ba789d8abcce7f17540e4",
+
+		"values":        "7b3200657698f20f17836fe93a49b158",
+		"programs":      "8ee797a41d4c6f81121807eb3749494d",
+		"steps":         "85ebb39b0887a17fb1dcca03b0858676",
+		"closures":      "60ca5077625579070b830d8989f4da86",
+		"verifications": "8bc51b787292d8ff89ac39627d4d15b3",
+		"recoveries":    "4b04761f42cf8ff4ed0f82b6deb72464",
+		"frames":        "d80f9b18c046f89683571ec9177ee920",
+		"watermarks":    "4f6a399c3fc6a9179124bda2674f8f36",
 	},
 	6: {
 		"writes":   "b7f4e1dc8a5c69747937b01302ccc720",
@@ -76,6 +111,16 @@ var releasedBytes = map[uint32]map[string]string{
 		"txns":     "dba404ea165582087e7feeb1b40c10d9",
 		"pieces":   "1284a68bd88f8d9fd70e36099d8863dc",
 		"strings":  "75efa29b4c8abca5192f1b1e8cbb6a57",
+
+		"values":        "aaeb5e6ce4b5a4e5db3b06295cc67958",
+		"programs":      "e79387456c0a4e976417ddbbd5f215fa",
+		"steps":         "ce1d609269dc4ace019b5cbb64879e26",
+		"closures":      "699fabcc7715e5398930e03d5999e5ee",
+		"verifications": "454b26ba4de92df8d319128cdc81bf21",
+		"recoveries":    "b2bcb38b1ccdf6c417ecf5e4720c69da",
+		"frames":        "b4b97d51de7b49a24c353247839086a6",
+		"watermarks":    "b5ba5188b4e7343fc61d7579a15416d2",
+		"large clears":  "c1b2fd3c8427d901de95fdd857777447",
 	},
 	7: {
 		"writes":   "dc2069cf50baa98020caacf9161fccf1",
@@ -87,6 +132,17 @@ var releasedBytes = map[uint32]map[string]string{
 		"txns":     "133972c42011467faaa55a968de220dd",
 		"pieces":   "bc924473647101f54c005d8dc4e3148f",
 		"strings":  "3a38efed44fb57fc88a4eba0b241757e",
+
+		"values":        "32507afd0bf6065d7e5ff08fe742443e",
+		"programs":      "5d319034a63e7587930b442400973bbe",
+		"steps":         "4448c39137c10e77a95ee5deeda672d4",
+		"closures":      "cd0170fcef157aa50bd2759b31f93841",
+		"verifications": "fc2ccd7ad918dd7c037f8c0cdf9199b4",
+		"recoveries":    "7095ad9afe969d926fc589888e9efc3e",
+		"frames":        "3ddfc2c57b4f0febf603a6815ea3c308",
+		"watermarks":    "dfb4437759c53ed506076002567414b7",
+		"large clears":  "5405c2de2fdbef546ffcf51448164f11",
+		"inserts":       "bcf8d667cce50459cefc4f7460ff6599",
 	},
 	8: {
 		"writes":   "32db16c4bd27b4b588c3b5c29e6395e6",
@@ -98,41 +154,89 @@ var releasedBytes = map[uint32]map[string]string{
 		"txns":     "75320157b314c6e50adb9736b4f90f1f",
 		"pieces":   "bc1901906873d9d69de486fa09257f05",
 		"strings":  "d72fa1acd327f37119fcf2eb07f2b7d4",
+
+		"values":        "d5c9e417bee769d4f759beffef19834b",
+		"programs":      "4ed9d2d76f4c3ac607870dfd658442a1",
+		"steps":         "41549356758edbf1f021ee45bc9db6cc",
+		"closures":      "7d75f5c76a25bee3861c31a23d93bf9e",
+		"verifications": "c1cc68e13810f71471450ee9c920bf84",
+		"recoveries":    "97ca545541c5a5d275bff71538e84aa2",
+		"frames":        "eac4aa9a909a490d59a38b0115c2a2b9",
+		"watermarks":    "0436350aa177942311fcfb2d61c272a6",
+		"large clears":  "33270a87f6dc2b6787989eab57985f6f",
+		"inserts":       "92dd1d21d1767eaa32d55bf3a01ccf21",
 	},
+}
+
+// histories lists the sections of TestReleasedBytes. Each runs at all levels from its first one on.
+var histories = []struct {
+	name       string
+	firstLevel uint32
+	record     func(*testing.T, *recording)
+}{
+	{"writes", protocol.Level1, recordWrites},
+	{"sessions", protocol.Level1, recordSessions},
+	{"refusals", protocol.Level1, recordRefusals},
+	{"moves", protocol.Level1, recordMoves},
+	{"settled", protocol.Level1, recordSettled},
+	{"clocks", protocol.Level2, recordClocks},
+	{"txns", protocol.Level2, recordTxns},
+	{"pieces", protocol.Level3, recordPieces},
+	{"strings", protocol.Level3, recordStrings},
+	{"values", protocol.Level2, recordValues},
+	{"programs", protocol.Level2, recordPrograms},
+	{"steps", protocol.Level2, recordSteps},
+	{"closures", protocol.Level2, recordClosures},
+	{"verifications", protocol.Level2, recordVerifications},
+	{"recoveries", protocol.Level2, recordRecoveries},
+	{"frames", protocol.Level4, recordFrames},
+	{"watermarks", protocol.Level4, recordWatermarks},
+	{"large clears", protocol.Level6, recordLargeClears},
+	{"inserts", protocol.Level7, recordInserts},
 }
 
 // TestReleasedBytes applies a fixed sequence of commands at each level, and compares all stored
 // bytes and all answers with those of the first release of that level. Replicas of different
 // releases run in one group, so no byte may differ, not even in the text of a refusal.
+//
+// Each history also runs with a restart after each entry, so that no result depends on a cache, which may be tuned.
+//
+// The test also fails if an entry can have something that no history applies successfully; see allKinds.
 func TestReleasedBytes(t *testing.T) {
-	sections := map[string]func(*testing.T, *recording){
-		"writes":   recordWrites,
-		"sessions": recordSessions,
-		"refusals": recordRefusals,
-		"moves":    recordMoves,
-		"settled":  recordSettled,
-		"clocks":   recordClocks,
-		"txns":     recordTxns,
-		"pieces":   recordPieces,
-		"strings":  recordStrings,
+	applied := make(kindSet)
+	leftOut := 0
+	for _, h := range histories {
+		for level := h.firstLevel; level <= protocol.Highest; level++ {
+			leftOut++
+			t.Run(fmt.Sprintf("%s at level %d", h.name, level), func(t *testing.T) {
+				checkReleased(t, &recording{level: level, applied: applied}, h.record, releasedBytes[level][h.name])
+				leftOut--
+			})
+		}
+		t.Run(h.name+" with restarts", func(t *testing.T) {
+			rec := &recording{level: protocol.Highest, applied: make(kindSet), restartsAlways: true}
+			checkReleased(t, rec, h.record, releasedBytes[rec.level][h.name])
+		})
 	}
-	for level := uint32(protocol.Level1); level <= protocol.Highest; level++ {
-		for name, releasedHash := range releasedBytes[level] {
-			t.Run(fmt.Sprintf("%s at level %d", name, level), func(t *testing.T) { checkReleased(t, level, sections[name], releasedHash) })
-		}
-		if len(releasedBytes[level]) < 5 {
-			t.Errorf("the bytes of level %d are not recorded", level)
-		}
+	// The flag -run may have selected only some histories.
+	if leftOut == 0 {
+		checkAllPinned(t, applied)
 	}
 }
 
-func checkReleased(t *testing.T, level uint32, section func(*testing.T, *recording), releasedHash string) {
-	rec := &recording{level: level, hash: sha256.New(), random: rand.New(rand.NewPCG(1, 2)), time: epoch, seqs: make(map[sessionKey]uint64)}
+func checkReleased(t *testing.T, rec *recording, section func(*testing.T, *recording), releasedHash string) {
+	rec.hash = sha256.New()
+	rec.random = rand.New(rand.NewPCG(1, 2))
+	rec.time = epoch
+	rec.seqs = make(map[sessionKey]uint64)
 	section(t, rec)
 	if rec.answerCount < 30 || len(rec.refusals) == 0 {
 		t.Fatalf("only %d commands, %d kinds of refusals: too few for the test to mean anything", rec.answerCount, len(rec.refusals))
 	}
-	if got := fmt.Sprintf("%x", rec.hash.Sum(nil)[:16]); got != releasedHash {
+	switch got := fmt.Sprintf("%x", rec.hash.Sum(nil)[:16]); {
+	case releasedHash == "":
+		t.Errorf("the hash is %s, and releasedBytes has none: take it from the first release of the level", got)
+	case got != releasedHash:
 		t.Errorf("the hash is %s, the first release has %s: replicas of the two releases would differ", got, releasedHash)
 	}
 }
@@ -152,11 +256,34 @@ type recording struct {
 	withTxnFields bool
 	// numbers holds the numbers of the transaction steps so far.
 	numbers []TxnNumber
+	// withLaterFields is true if the hash also covers types, and the fields that only programs and backups set.
+	withLaterFields bool
+
+	// applied collects what the successful entries had.
+	applied kindSet
+	// restartsAlways is true if replicas restart after each entry.
+	restartsAlways bool
+}
+
+// watch makes the recording see each entry that a group applies from now on.
+func (rec *recording) watch(r *rig) {
+	r.afterApply = func(t fataler, entries []entry, answers []*Answer, timeBefore int64) {
+		// Each batch stores its applied index. If no time has passed, further changes come from the command.
+		if len(answers) == 1 && r.changeCount > 1 && r.machine.state.Time == timeBefore {
+			rec.applied.noteCommand(entries[0].commands[0], answers[0])
+		}
+		if rec.restartsAlways {
+			sessionLimits := r.machine.Limits
+			r.restart(t)
+			r.machine.Limits = sessionLimits
+		}
+	}
 }
 
 // raiseLevel gives groups the recording's level.
 func (rec *recording) raiseLevel(t *testing.T, rigs ...*rig) {
 	for _, r := range rigs {
+		rec.watch(r)
 		if rec.level > protocol.Level1 {
 			r.applyOne(t, rec.time, &RaiseLevel{Level: rec.level})
 		}
@@ -165,6 +292,7 @@ func (rec *recording) raiseLevel(t *testing.T, rigs ...*rig) {
 
 // apply applies one command and records the answer.
 func (rec *recording) apply(t *testing.T, r *rig, c Command) *Answer {
+	rec.watch(r)
 	a := r.applyOne(t, rec.time, c)
 	rec.recordAnswer(a)
 	return a
@@ -186,6 +314,23 @@ func (rec *recording) recordAnswer(a *Answer) {
 		fmt.Fprintf(rec.hash, "  %d %v %q %d %d %d %d %q %v\n", res.Status, res.Existed, res.Value, res.Version, res.Number, res.Expires, res.Count, res.Next, res.omitted)
 		for _, p := range res.Pairs {
 			fmt.Fprintf(rec.hash, "    %q %q %d %d\n", p.Key, p.Value, p.Version, p.Expires)
+		}
+	}
+	if rec.withLaterFields {
+		rec.recordLaterFields(a)
+	}
+}
+
+func (rec *recording) recordLaterFields(a *Answer) {
+	fmt.Fprintf(rec.hash, "  %v %v %d %d %d\n", a.MustSplit, a.Restored, a.Round, a.Birth, a.ResultBytes)
+	if rec.level >= protocol.Level7 {
+		// Earlier releases lack these fields.
+		fmt.Fprintf(rec.hash, "  %v %d %v\n", a.ReadOnly, a.Floor, a.Inserted)
+	}
+	for _, res := range a.Results {
+		fmt.Fprintf(rec.hash, "  %d\n", res.Type)
+		for _, p := range res.Pairs {
+			fmt.Fprintf(rec.hash, "    %d\n", p.Type)
 		}
 	}
 }

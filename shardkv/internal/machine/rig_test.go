@@ -38,6 +38,8 @@ type rig struct {
 	runScan func(*DigestScan)
 	// sweeps holds the keys for which the machine has requested a sweep, which removes the expired fields of a hash.
 	sweeps []string
+	// afterApply, if not nil, is called at the end of apply. timeBefore is the group's time before the entries.
+	afterApply func(t fataler, entries []entry, answers []*Answer, timeBefore int64)
 }
 
 const (
@@ -149,10 +151,14 @@ func newEntry(stamp int64, commands ...Command) entry {
 // apply applies entries as one batch, and returns the answers to all commands.
 func (r *rig) apply(t fataler, entries ...entry) (answers []*Answer) {
 	t.Helper()
+	timeBefore := r.machine.state.Time
 	results := r.applyOnly(t, entries)
 	for _, result := range results {
 		a, _ := result.(*Answer)
 		answers = append(answers, a)
+	}
+	if r.afterApply != nil {
+		r.afterApply(t, entries, answers, timeBefore)
 	}
 	return answers
 }
