@@ -34,16 +34,11 @@ type Reconciler struct {
 	// heldSince maps each group to the end of its latest leader transfer. Entries expire after transferHold.
 	heldSince map[raft.GroupID]time.Time
 	learners  map[raft.ReplicaKey]learnerProgress
-	// overloadedSince records when each overloaded group became overloaded.
-	overloadedSince map[raft.GroupID]time.Time
 	// config is the number of the latest config at the last turn.
 	config shardmap.ConfigNum
 	// lastMoved is when a shard was last moving or a config was last created.
 	lastMoved time.Time
 
-	// hotAt records when each group last had a high load (topology.ObservedGroup.Hot). Entries expire after
-	// topology.CoolDownTime.
-	hotAt      map[raft.GroupID]time.Time
 	capacities capacities
 	steadiness nodeSetAge
 	// notes are the warnings and advice of the last plan.
@@ -66,7 +61,6 @@ func NewReconciler() *Reconciler {
 		heldSince:   make(map[raft.GroupID]time.Time),
 		damaged:     make(map[raft.ReplicaKey]damageRecord),
 		silentSince: make(map[raft.NodeID]time.Time),
-		hotAt:       make(map[raft.GroupID]time.Time),
 	}
 }
 
@@ -154,7 +148,6 @@ func (r *Reconciler) forgetEnded(in TurnInput) {
 			delete(r.attempts, id)
 		}
 	}
-	maps.DeleteFunc(r.hotAt, func(_ raft.GroupID, hotAt time.Time) bool { return in.Now.Sub(hotAt) >= topology.CoolDownTime })
 	if len(r.leaders) > len(in.State.Groups) {
 		maps.DeleteFunc(r.leaders, func(id raft.GroupID, _ observedLeader) bool { _, exists := in.State.Group(id); return !exists })
 	}

@@ -51,7 +51,6 @@ func (r *Reconciler) observe(in TurnInput) topology.Observed {
 	}
 	r.markStalled(in.Now, o.Groups, in.Reports, &in.State.Holds)
 	r.markUnrepaired(in, o.Groups)
-	r.measureOverload(in, o)
 	if configNum := in.State.Config().Num; configNum != r.config || r.lastMoved.IsZero() || len(in.State.MovingShards()) > 0 {
 		r.config, r.lastMoved = configNum, in.Now
 	}
@@ -94,28 +93,6 @@ func (r *Reconciler) ledSince(now time.Time, g *topology.ObservedGroup) time.Tim
 		r.leaders[g.ID] = l
 	}
 	return l.since
-}
-
-// measureOverload records in o how long each group has been overloaded.
-func (r *Reconciler) measureOverload(in TurnInput, o topology.Observed) {
-	overloadedSince := make(map[raft.GroupID]time.Time)
-	for id := range topology.OverloadedGroups(in.State, o) {
-		overloadedSince[id] = in.Now
-		if since, known := r.overloadedSince[id]; known {
-			overloadedSince[id] = since
-		}
-	}
-	r.overloadedSince = overloadedSince
-	for i := range o.Groups {
-		g := &o.Groups[i]
-		if since, ok := overloadedSince[g.ID]; ok {
-			g.Over = in.Now.Sub(since)
-		}
-		if g.Hot() {
-			r.hotAt[g.ID] = in.Now
-		}
-		_, g.Cooling = r.hotAt[g.ID]
-	}
 }
 
 // observedGroups returns the reported groups, sorted by ID. If several leaders report a group, the highest term

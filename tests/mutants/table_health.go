@@ -42,13 +42,13 @@ func healthMutants() []*mutant {
 		{
 			name:    "planner-ignores-second-copy",
 			breaks:  "a move that the planner chooses between groups on one node needs disk space",
-			changes: in("shardctrler/internal/topology/layout.go", "countsTwice: s.Has(protocol.Level5),", "countsTwice: false && s.Has(protocol.Level5),"),
+			changes: in("shardctrler/internal/topology/layout.go", "	return n.spareBytes\n}", "	return unlimitedRoom\n}"),
 			killers: by("./shardctrler/internal/topology", "TestAMoveOnTheSameNodesNeedsRoom"),
 		},
 		{
 			name:    "order-ignores-second-copy",
 			breaks:  "a move that an operator requests between groups on one node needs disk space",
-			changes: in("shardctrler/internal/topology/disks.go", "l.countsTwice = true", "l.countsTwice = false"),
+			changes: in("shardctrler/internal/topology/disks.go", "return Reassigned(c).checkRoom(s, &l)", "_ = l\n	return nil"),
 			killers: by("./shardctrler/internal/topology", "TestAMoveOnTheSameNodesNeedsRoom"),
 		},
 		{

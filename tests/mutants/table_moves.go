@@ -276,15 +276,6 @@ func moveMutants() []*mutant {
 			killers: by(topology, "TestLoadsThatMoveNothing"),
 		},
 		{
-			name:   "loads-balanced-for-ever",
-			breaks: "shards are moved to balance load only if the gain is worth it",
-			changes: []change{
-				{"shardctrler/internal/topology/plan_load_level6.go", "overloadFactor = 1.25", "overloadFactor = 1.0"},
-				{"shardctrler/internal/topology/plan_load_level6.go", "loadGain = 0.10", "loadGain = 0"},
-			},
-			killers: byRapid(topology, "TestLoadsAreEvenedOut"),
-		},
-		{
 			name:    "membership-observed-uncommitted",
 			breaks:  "a membership is recorded only when it can no longer be undone",
 			changes: in("shardctrler/host.go", "return st.Unsettled || len(st.Membership.Outgoing) > 0", "return len(st.Membership.Outgoing) > 0"),

@@ -39,7 +39,7 @@ const (
 	//   - shortcuts in the index of virtual etcds, and etcd transactions that put a key and also delete it with an open-ended range
 	//   - failures of nodes, and probation
 	//   - the setting verify-every, and the records of checks and findings in the config group
-	//   - a planner that takes missing zones, restarts, fractions of cores and second copies into account, and may
+	//   - a planner that takes missing zones, restarts and fractions of cores into account, and may
 	//     give each shard a group of its own
 	//   - moves that compare the replicas of their source
 	//   - restores that overwrite no keys, reuse no versions, and cannot be abandoned once complete
@@ -52,7 +52,6 @@ const (
 	//   - a replica of each group in the zone for leaders
 	//   - one order that remakes many shards, and reports of groups that cannot undo such an order
 	//   - new clusters whose shards are ranges of Redis Cluster's slots
-	//   - a planner that counts eight cores for each group
 	//   - one queue for all copies of shards and replicas, from which the planner begins and holds them as the pace allows
 	//   - scans in descending order, counts that say which shards have keys, and requests for merged pages
 	//   - moves that hash with XXH3, let the digests of the source's replicas vote, and fetch their shard only once
@@ -68,7 +67,7 @@ const (
 	//   - pins that come back if an order is undone, and interrupted moves that a newer order supersedes
 	//   - a record of how long nodes may still be getting their first zones
 	//   - results from the Prepare of a transaction, and groups that offer to decide the transactions on their hot keys
-	//   - a planner that acts on load only near a limit
+	//   - a planner that acts on load, but only near a limit
 	//   - a connection for large log entries
 	//   - compressed messages between zones
 	//   - events for clears, the hosts of orders, and separate limits for the events of people

@@ -23,7 +23,6 @@ type busyFleet struct {
 	last      Observed
 	lastMoved time.Duration
 	ledSince  map[raft.GroupID]time.Duration
-	coolUntil map[raft.GroupID]time.Duration
 	copied    map[OperationID]int64
 	tally
 }
@@ -48,7 +47,7 @@ func newBusyFleet(t testing.TB, initCmd Init, bytes int64, nodes []machine) *bus
 	return &busyFleet{
 		fleet: newFleet(t, initCmd, bytes, nodes), now: time.Hour, tick: 10 * time.Second,
 		reads: make([]float64, initCmd.Shards), writes: make([]float64, initCmd.Shards), otherWork: make(map[raft.NodeID]float64),
-		ledSince: make(map[raft.GroupID]time.Duration), coolUntil: make(map[raft.GroupID]time.Duration), copied: make(map[OperationID]int64),
+		ledSince: make(map[raft.GroupID]time.Duration), copied: make(map[OperationID]int64),
 	}
 }
 
@@ -100,7 +99,6 @@ func (f *busyFleet) observeAfter(elapsed time.Duration) Observed {
 	}
 	o := f.observe()
 	o.Quiet = f.now - f.lastMoved
-	overloaded := OverloadedGroups(f.state, o)
 	for i := range o.Groups {
 		g := &o.Groups[i]
 		earlier, known := f.last.group(g.ID)
@@ -108,13 +106,7 @@ func (f *busyFleet) observeAfter(elapsed time.Duration) Observed {
 			f.ledSince[g.ID] = f.now
 			f.transfers++
 		}
-		if overloaded[g.ID] {
-			g.Over = earlier.Over + elapsed
-		}
-		if g.Hot() {
-			f.coolUntil[g.ID] = f.now + CoolDownTime
-		}
-		g.Measured, g.Cooling = f.now-f.ledSince[g.ID], f.now < f.coolUntil[g.ID]
+		g.Measured = f.now - f.ledSince[g.ID]
 	}
 	f.distort(&o)
 	TrackLoads(f.state, &o, f.last, elapsed)

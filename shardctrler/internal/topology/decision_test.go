@@ -12,7 +12,8 @@ import (
 // facts returns the facts of an explanation, one per line.
 func facts(x *Explanation) string { return strings.Join(x.Facts, "\n") }
 
-// The explanation of a decision covers everything from the observed load to the measured effect.
+// The explanation of a decision covers everything from the observed load to the measured effect, even if an earlier
+// release has made it with rules that no longer exist.
 func TestADecisionIsKeptWithItsInputs(t *testing.T) {
 	w := &loadWorld{testCluster: *afterBringUp(t), loads: make(map[shardmap.ShardID]ShardLoad)}
 	for i := range w.state.Shards {
@@ -20,6 +21,12 @@ func TestADecisionIsKeptWithItsInputs(t *testing.T) {
 	}
 	w.loads[5] = ShardLoad{Shard: 5, Writes: 9_000}
 	hotGroup := w.state.Shards[5].Group
+	relief := Reassign{Config: w.state.Config().Num, Expected: Expectation{hotGroup, 9_000}}
+	targets := without(w.state.servingGroups(), func(id raft.GroupID) bool { return id == hotGroup })
+	for i, shard := range withoutShard(w.state.ShardsOf(hotGroup), 5) {
+		relief.Shards = append(relief.Shards, Reassigned{shard, targets[i%len(targets)]})
+	}
+	w.mustApply(t, CommitPlan(w.state, w.observe(), []Operation{{Body: relief, Reason: "group 3 has a load of 11540; shard 5 alone causes 9000"}}))
 	step := func() int {
 		observed := w.observe()
 		planned, moving := Plan(w.state, observed), len(w.state.MovingShards())
@@ -49,7 +56,7 @@ func TestADecisionIsKeptWithItsInputs(t *testing.T) {
 	}
 	balancing, moves, effect := explain(1), explain(2), explain(3)
 	for _, want := range []string{"the planner decided it", "inputs: nodes 1 up, 2 up, 3 up, 4 up; 5 groups", "loads (1 is", "group 3 11540", "balance-load: group 3 has a load of 11540",
-		"shard 5 alone causes 9000", "took effect at once", "the decision is the same", "expected: group 3 is left with a load of 9000", "measured: it has 9000"} {
+		"shard 5 alone causes 9000", "took effect at once", "an earlier release may have made it", "expected: group 3 is left with a load of 9000", "measured: it has 9000"} {
 		if !strings.Contains(facts(balancing), want) {
 			t.Errorf("the explanation lacks %q:\n%s", want, facts(balancing))
 		}
@@ -57,12 +64,8 @@ func TestADecisionIsKeptWithItsInputs(t *testing.T) {
 	if len(balancing.Parts) != explainedParts || len(balancing.Parts[0].Candidates) != 4 {
 		t.Errorf("the explanation has the parts %+v, want explainedParts of them, with 4 candidates in the first", balancing.Parts)
 	}
-	if _, err := CheckExplained(s, w.observe(), 0); err != nil {
+	if _, err := CheckExplained(s, w.observe(), 1); err != nil {
 		t.Error(err)
-	}
-	hot, _ := ExplainShard(s, w.observe(), 5)
-	if c := hot.Candidates[hotGroup-2]; !c.Chosen || !strings.Contains(strings.Join(c.For, "\n"), "its other shards move away") {
-		t.Errorf("the explanation does not say why the hot shard stays: %+v", c)
 	}
 	moved := balancing.Parts[0].Subject
 	if !strings.HasPrefix(moved, "shard ") || !strings.Contains(facts(balancing.Parts[0]), "from group 3 to") {

@@ -130,7 +130,6 @@ func checkRoomForMove(s *State, o Observed, c OrderMove) error {
 		return nil
 	}
 	l := layoutOf(s, o.atLevel(s))
-	l.countsTwice = true // Plans count a second copy only from level 5 on, so that old ones replay. This check is never replayed.
 	return Reassigned(c).checkRoom(s, &l)
 }
 

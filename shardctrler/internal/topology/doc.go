@@ -44,7 +44,6 @@
 //   - A slow or distant node needs far longer than other voters to reach a majority, so they lead; see speed.go.
 //   - A hot node or group has been near its limit for some time (strain.go, utilization.go). A relief takes work off it.
 //     A critical node is so near its limit that its leaders leave sooner.
-//     Below feature level 7, a hot group has had far more load than the others.
 //   - A node that keeps failing is on probation: the planner avoids it. If it keeps failing for long, it is unfit,
 //     and its replicas move to other nodes.
 //   - A pass is one comparison of a group's replicas over all keys. A finding is damage that was found or repaired.
@@ -65,7 +64,7 @@
 //   - From feature level 4 on, an operator's order takes effect once: see receipts.go.
 //   - A group has at most one pending operation, and a shard at most one move that has
 //     not ended.
-//   - Each decision is stored with its inputs, so that it can be explained and replayed.
+//   - Each decision is stored with its inputs, so that it can be explained, and replayed by the release that made it.
 //   - A [shardmap.Map] has the index of the last entry that changed it as its revision.
 //     The higher revision wins. For a single shard, the higher generation wins
 //     whatever the revisions are.
@@ -91,12 +90,15 @@
 //	plan_spread.go    which replicas move to an emptier disk
 //	plan_leaders.go   which nodes lead
 //	plan_load_leaders.go which leaders leave a hot node
-//	plan_load.go      which shards leave a hot node or group; below feature level 7, see plan_load_level6.go
+//	plan_load.go      which shards leave a hot node or group, from feature level 7 on
 //	plan_bytes.go     which shards leave a large group
 //
 // All steps avoid nodes that keep failing; see plan_probation.go. For damaged replicas, see plan_damage.go. For
 // nodes that restart, see plan_restarts.go, and for those without a zone, zoning.go. neighbours.go keeps ranges of
 // hash slots together. No step reacts to the small differences that a later step causes, so planning converges.
+//
+// A release may plan differently from earlier ones, if it proposes only operations that the cluster's feature level
+// knows. So each check of a level in the planner says what needs that level.
 //
 // # Where to add things
 //

@@ -107,7 +107,7 @@ func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, e
 	if bytes := p.sizes.bytes[shard]; bytes > 0 {
 		x.addFact("it takes about %s on each disk, and the usual shard %s", bytesize.Text(bytes), bytesize.Text(p.sizes.usualBytes))
 	}
-	shardLoad, groupLoad := x.addLoad(s, p, shard)
+	x.addLoad(s, p, shard)
 	x.addGroupRelief(p, assignment.Group)
 	shardCounts := make(map[raft.GroupID]int)
 	for _, g := range config.Owners {
@@ -138,14 +138,6 @@ func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, e
 			c.pro("it has %d shards, and its share would be %d", n, quota[g.ID])
 			c.con("shards move only when groups are added or removed, when sizes differ clearly, or to relieve an overload")
 		}
-		observed, hasReport := p.observedGroup(g.ID)
-		switch {
-		case !hasReport || shardLoad == 0 || p.loads != nil:
-		case g.ID != assignment.Group:
-			c.compareLoads(servedLoad(s, observed)+shardLoad, groupLoad, assignment.Group)
-		case 2*shardLoad > groupLoad && groupLoad >= overloadMin:
-			c.pro("the shard causes %d%% of the group's load, and would do so in any group: if the group has too much, its other shards move away", 100*shardLoad/groupLoad)
-		}
 		x.Candidates = append(x.Candidates, c)
 	}
 	x.addEvents(s)
@@ -162,11 +154,11 @@ func (s *State) assignedSince(shard shardmap.ShardID) (since Config, known bool)
 	return s.Configs[i], i > 0 || s.Configs[0].Num == 1
 }
 
-// addLoad adds a fact about the load of the shard and of its group, and returns both loads. They are 0 if unknown.
-func (x *Explanation) addLoad(s *State, p *planner, shard shardmap.ShardID) (shardLoad, groupLoad uint64) {
+// addLoad adds a fact about the load of the shard and of its group, if they are known.
+func (x *Explanation) addLoad(s *State, p *planner, shard shardmap.ShardID) {
 	observed, known := p.observedGroup(s.Shards[shard].Group)
 	if !known || observed.Measured == 0 {
-		return 0, 0
+		return
 	}
 	thisShard := ShardLoad{Shard: shard}
 	for _, l := range observed.Loads {
@@ -174,21 +166,11 @@ func (x *Explanation) addLoad(s *State, p *planner, shard shardmap.ShardID) (sha
 			thisShard = l
 		}
 	}
-	groupLoad = servedLoad(s, observed)
+	groupLoad := servedLoad(s, observed)
 	x.addFact("its load is %s; the %d shards of group %d have %d together (1 is one operation or 4 KiB a second)", loadText(thisShard), len(s.ShardsOf(observed.ID)), observed.ID, groupLoad)
+	// The costs of shards are reported from level 7 on.
 	if s.Has(protocol.Level7) {
 		x.addFact("its requests use %s of a core", fmt.Sprintf("%.1f %%", 100*float64(thisShard.cost())/core))
-	}
-	return thisShard.total(), groupLoad
-}
-
-// compareLoads compares the load that a group would have with the shard to that of the
-// shard's present group.
-func (c *Candidate) compareLoads(loadWithShard, groupLoad uint64, currentGroup raft.GroupID) {
-	if loadWithShard < groupLoad {
-		c.pro("with this shard its load would be %d, less than that of group %d", loadWithShard, currentGroup)
-	} else {
-		c.con("with this shard its load would be %d; group %d has %d", loadWithShard, currentGroup, groupLoad)
 	}
 }
 

@@ -63,6 +63,7 @@ func ExplainDecision(s *State, id DecisionID) (*Explanation, error) {
 		x.addFact("it cannot be replayed: %v", err)
 	case difference != "":
 		x.addFact("replayed with the same inputs, the decision would differ: %s", oldtext.Reason(difference))
+		x.addFact("an earlier release may have made it, with other rules")
 	default:
 		x.addFact(replaySameText)
 	}

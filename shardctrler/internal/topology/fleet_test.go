@@ -135,15 +135,9 @@ func (f *fleet) setLoads(baseLoad uint64, hot map[shardmap.ShardID]uint64) {
 	}
 }
 
-// plannerInput returns the observation for the next plan. An overloaded group counts as hot at once.
+// plannerInput returns the observation for the next plan.
 func (f *fleet) plannerInput() Observed {
 	o := f.observe()
-	overloaded := OverloadedGroups(f.state, o)
-	for i := range o.Groups {
-		if overloaded[o.Groups[i].ID] {
-			o.Groups[i].Over = loadSettleTime
-		}
-	}
 	f.distort(&o)
 	return o
 }
@@ -208,7 +202,7 @@ func (f *fleet) checkSecondCopies(stored map[raft.NodeID]int64) {
 	}
 	for id, bytes := range arriving {
 		disk, storedBytes := float64(f.observed.node(id).Disk.Total), float64(stored[id])
-		if f.state.Has(protocol.Level5) && float64(bytes) > max(fillMax*disk-storedBytes, lendablePart*(disk-storedBytes))+1 {
+		if float64(bytes) > max(fillMax*disk-storedBytes, lendablePart*(disk-storedBytes))+1 {
 			f.t.Fatalf("node %d has %.0f of %.0f bytes, and gets %d more", id, storedBytes, disk, bytes)
 		}
 	}

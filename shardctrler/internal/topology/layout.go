@@ -4,7 +4,6 @@ import (
 	"math"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -22,9 +21,6 @@ type layout struct {
 	bytes int64
 	// pendingChanges counts the pending membership changes.
 	pendingChanges int
-	// A node that is in both groups of a move stores the shard twice until the move ends. countsTwice is true if the
-	// layout counts that second copy, as plans do from feature level 5 on.
-	countsTwice bool
 }
 
 // nodeUse holds the replicas and the disk usage of a node. It includes the effect of pending changes.
@@ -93,8 +89,6 @@ func layoutOf(s *State, o Observed) layout {
 		sizes:  sizesOf(s, o),
 		nodes:  make(map[raft.NodeID]*nodeUse, len(s.Nodes)),
 		groups: make(map[raft.GroupID]*groupUse, len(s.Groups)),
-
-		countsTwice: s.Has(protocol.Level5),
 	}
 	for _, n := range s.Nodes {
 		l.nodeUse(n.ID).zone = n.Zone
@@ -252,17 +246,15 @@ func (l *layout) addMoves(s *State) {
 	}
 	for _, m := range s.Moves {
 		if m.State == MoveOrdered {
-			l.addMove(m.From, m.To, l.sizes.bytes[m.Shard])
+			l.addMove(m.To, l.sizes.bytes[m.Shard])
 		}
 	}
 }
 
-// addMove counts a move that has started.
-func (l *layout) addMove(from, to raft.GroupID, bytes int64) {
+// addMove counts a move that has started. A node that is in both of its groups stores the shard twice until it ends.
+func (l *layout) addMove(to raft.GroupID, bytes int64) {
 	for _, id := range l.groupUse(to).nodes {
-		if l.countsTwice || !slices.Contains(l.groupUse(from).nodes, id) {
-			l.nodeUse(id).movingBytes += bytes
-		}
+		l.nodeUse(id).movingBytes += bytes
 	}
 }
 
@@ -287,10 +279,7 @@ func (l *layout) roomForMove(from, to []raft.NodeID) (room int64, tightest raft.
 // twice until the move ends. If the move frees space on another node, the second copy may exceed fillMax; see
 // lendablePart. Otherwise a full cluster could not grow.
 func (l *layout) roomForSecondCopy(n *nodeUse, from, to []raft.NodeID) int64 {
-	switch {
-	case !l.countsTwice:
-		return unlimitedRoom
-	case len(subtractNodes(from, to)) > 0:
+	if len(subtractNodes(from, to)) > 0 {
 		return max(n.spareBytes, n.lendableBytes)
 	}
 	return n.spareBytes

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -20,7 +21,6 @@ func TestLongDrawnCommandsRoundTrip(t *testing.T)        { TestDrawnCommandsRoun
 func TestLongAConfigGroupThatWentBack(t *testing.T)      { TestAConfigGroupThatWentBack(t) }
 func TestLongNoOldNodeAtALevel(t *testing.T)             { TestNoOldNodeAtALevel(t) }
 func TestLongMovesInAnyOrder(t *testing.T)               { TestMovesInAnyOrder(t) }
-func TestLongLoadsAreEvenedOut(t *testing.T)             { TestLoadsAreEvenedOut(t) }
 func TestLongGroupsArePlacedWell(t *testing.T)           { TestGroupsArePlacedWell(t) }
 func TestLongShardsAreBalanced(t *testing.T)             { TestShardsAreBalanced(t) }
 func TestLongPlansInAnyHistory(t *testing.T)             { TestPlansInAnyHistory(t) }
@@ -99,11 +99,14 @@ func TestLongASteadyLoadComesToRest(t *testing.T) { restUnderSteadyLoads(t, 600)
 var weekSeed = flag.Uint64("week-seed", 0, "the seed of the load in TestLongAWeekOf50Nodes")
 
 func TestLongAWeekOf50Nodes(t *testing.T) {
-	before, after := compareWorkdays(t, *weekSeed, 50 /* nodes */, 7*oneDay)
+	// These are the results of release 0.6.0 with seed 0.
+	before := tally{movedBytes: 14_867 * gb, transfers: 3_219, nodeOverload: 33*time.Minute + 10*time.Second, groupOverload: 15*time.Hour + 44*time.Minute}
+	after := simulateWorkdays(t, *weekSeed, 50 /* nodes */, 7*oneDay)
+	compareWorkdays(t, before, after)
 	if after.transfers > before.transfers/2 {
 		t.Error("more than half as many leaders have changed")
 	}
-	// Level 6 prevents some overloads of groups by chance, because it moves shards before any limit is near.
+	// That release prevented some overloads of groups by chance, because it moved shards before any limit was near.
 	if after.groupOverload > before.groupOverload*5/4 {
 		t.Error("groups were overloaded for much longer")
 	}

@@ -128,7 +128,8 @@ type ObservedGroup struct {
 	Measured time.Duration
 	Over     time.Duration
 	Loads    []ShardLoad
-	// Cooling is true if the group was hot less than CoolDownTime ago. Like Over, it is set only below feature level 7.
+	// Cooling is true if the group was hot less than two minutes ago. Only releases up to 0.7.0 set it and Over, below feature
+	// level 7. The planner ignores both, but stored scenes have them.
 	Cooling bool
 	Size    GroupSize
 }

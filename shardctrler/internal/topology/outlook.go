@@ -64,6 +64,7 @@ func LookAhead(s *State, o Observed) Outlook {
 	}
 	l := lookout{view: &newPlanner(s, o).clusterView}
 	l.Copies = Queue(s, o)
+	// Without the operation BeginMoves, there is no queue.
 	if !s.Has(protocol.Level6) {
 		l.Copies = l.copiesBelowLevel6()
 	}
@@ -337,20 +338,12 @@ func (f *future) endJoinWait() (Obstacle, bool) {
 func (f *future) endLoadWait() (Obstacle, bool) {
 	left := loadSettleTime - f.observed.Quiet
 	f.observed.Quiet = max(f.observed.Quiet, loadSettleTime)
-	overloaded := OverloadedGroups(&f.state, f.observed)
 	for i := range f.observed.Groups {
 		g := &f.observed.Groups[i]
 		if g.ID != raft.ConfigGroup {
 			left = max(left, loadSettleTime-g.Measured)
 			g.Measured = max(g.Measured, loadSettleTime)
 		}
-		if overloaded[g.ID] {
-			left = max(left, loadSettleTime-g.Over)
-			g.Over = max(g.Over, loadSettleTime)
-		} else if g.Cooling {
-			left = max(left, CoolDownTime)
-		}
-		g.Cooling = overloaded[g.ID]
 	}
 	text := fmt.Sprintf("the planner measures sizes and loads for up to %v", wholeSeconds(left))
 	return Obstacle{ObstacleBusy, "load-wait", text}, left > 0
@@ -367,6 +360,7 @@ func (f *future) endRest() (Obstacle, bool) {
 // endPayback lets the present loads last long enough for any move.
 func (f *future) endPayback() (Obstacle, bool) {
 	TrackLoads(&f.state, &f.observed, f.observed, paybackMax)
+	// Below level 7, TrackLoads lacks its reports, and load moves nothing.
 	return Obstacle{ObstacleBusy, "load-wait", "the planner waits until a high load has lasted long enough to pay for a move"}, f.state.Has(protocol.Level7)
 }
 

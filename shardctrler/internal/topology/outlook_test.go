@@ -62,22 +62,6 @@ func TestOutlookSeesWorkBehindAnEmptyPlan(t *testing.T) {
 			distort: func(o *Observed) { o.Groups[1].Measured = 0 },
 			cause:   "loads", text: "group ",
 		},
-		"a group has just become overloaded below level 7": {
-			change: func(f *fleet) {
-				f.state.Level = protocol.Level6
-				hot := make(map[shardmap.ShardID]uint64)
-				for _, shard := range f.state.ShardsOf(f.state.Shards[0].Group) {
-					hot[shard] = 1000
-				}
-				f.setLoads(10, hot)
-			},
-			distort: func(o *Observed) {
-				for i := range o.Groups {
-					o.Groups[i].Over = min(o.Groups[i].Over, time.Second)
-				}
-			},
-			cause: "load-wait", text: "up to 29s",
-		},
 		"a group is too large, and a shard has just moved": {
 			change: func(f *fleet) {
 				for _, shard := range f.state.ShardsOf(f.state.Shards[0].Group)[:8] {

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -22,24 +21,18 @@ const (
 	// the dead band closer to the mean, by this fraction of the mean.
 	bytesGain = 0.02
 	// A group's share is its target size. shareTolerance is the fraction by which a share may differ from the mean.
-	// 1+shareTolerance is well below overloadFactor, so that a large group does not count as overloaded.
 	shareTolerance = 0.12
-	// A group takes no shard that would raise its load above loadTakeFactor times the mean; see overloadFactor.
-	loadTakeFactor = 1.2
 
 	// If the number of groups is fixed, operators do not expect moves. A plan must then move at least
 	// worthwhileShards shards or worthwhileBytes bytes.
 	worthwhileShards = 8
 	worthwhileBytes  = 256 << 20
-
-	// CoolDownTime is how long a group that was hot takes no shards, because the load may return. From feature level 7
-	// on, restTime applies instead.
-	CoolDownTime = 2 * time.Minute
 )
 
 // balanceBytes moves shards from groups that are too large to groups that are too small.
 func (p *planner) balanceBytes() {
 	s := p.state
+	// The operation Rebalance needs level 4.
 	if !s.Has(protocol.Level4) || !p.isAtRest() || p.regrouping || s.MembershipsChanging() || len(p.restarting) > 0 {
 		return
 	}
@@ -57,9 +50,7 @@ func (p *planner) balanceBytes() {
 	for i, share := range sharesFor(nodes, len(groups)) {
 		d.serving[i].target = share * d.totalWeight / float64(len(groups))
 	}
-	if p.loads == nil {
-		p.limitLoads(d)
-	} else {
+	if p.loads != nil {
 		p.limitWork(d)
 	}
 	p.keepLastShards(d)

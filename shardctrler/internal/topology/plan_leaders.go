@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -69,7 +68,7 @@ func (view *clusterView) shouldTransfer(g Group, observed ObservedGroup, to raft
 // planPreferredLeaders chooses other preferred leaders if the present ones cannot lead, or to
 // spread leaders more evenly.
 func (p *planner) planPreferredLeaders() {
-	balancer, hot := p.newLeaderBalancer(), p.hotGroups()
+	balancer := p.newLeaderBalancer()
 	var groups, withStandIns []Group
 	for _, g := range p.state.dataGroups() {
 		candidates := p.leaderCandidates(g)
@@ -81,8 +80,8 @@ func (p *planner) planPreferredLeaders() {
 		case len(candidates) == 0, g.Leaving && stays:
 		case g.Born && !stays && p.needsStandIns(g.Preferred) && hasMember(g, g.Preferred):
 			withStandIns = append(withStandIns, g)
-		case !g.Born, hot[g.ID] > 0 && stays:
-			balancer.ledCounts[g.Preferred] += max(1, hot[g.ID])
+		case !g.Born:
+			balancer.ledCounts[g.Preferred]++
 		default:
 			groups = append(groups, g)
 			balancer.add(candidates, leader)
@@ -149,25 +148,4 @@ func goodNodesOrAll(nodes []raft.NodeID, isGood func(raft.NodeID) bool) []raft.N
 		return nodes
 	}
 	return slices.DeleteFunc(slices.Clone(nodes), isBad)
-}
-
-// hotGroups returns the hot groups, each with its load as a multiple of the mean load of the other groups. A node that
-// leads a hot group is given fewer other groups to lead.
-func (view *clusterView) hotGroups() map[raft.GroupID]float64 {
-	if !view.state.Has(protocol.Level4) || !slices.ContainsFunc(view.observed.Groups, ObservedGroup.Hot) {
-		return nil
-	}
-	hot, otherGroups, sum := make(map[raft.GroupID]float64), 0, 0.0
-	for _, g := range view.observed.Groups {
-		if load := float64(servedLoad(view.state, g)); g.Hot() {
-			hot[g.ID] = load
-		} else if g.ID != raft.ConfigGroup {
-			otherGroups++
-			sum += load
-		}
-	}
-	for id := range hot {
-		hot[id] /= max(sum/float64(max(1, otherGroups)), overloadMin/overloadFactor)
-	}
-	return hot
 }

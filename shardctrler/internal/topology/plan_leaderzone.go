@@ -45,6 +45,7 @@ func (p *planner) fillLeaderZone() {
 	}
 	step.nodes = slices.DeleteFunc(slices.Clone(p.liveCandidates), func(n CandidateNode) bool { return n.Zone != step.zone || !p.isTrusted(n.ID) })
 	step.warn()
+	// These copies run through the queue, which needs the operation HoldCopies to put repairs first.
 	if !p.state.Has(protocol.Level6) || !p.mayBalance() || p.repairing || p.regrouping {
 		return
 	}
@@ -89,6 +90,7 @@ func (z leaderZoneStep) obstacle(g Group) string {
 	}
 	switch {
 	case !s.Has(protocol.Level6):
+		// See fillLeaderZone.
 		return "replicas move there after `flotilla upgrade finish`"
 	case len(z.nodes) == 0:
 		return "no node of that zone is up and takes replicas"

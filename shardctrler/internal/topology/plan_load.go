@@ -36,15 +36,13 @@ func (p *planner) isAtRest() bool {
 	})
 }
 
-// balanceLoad moves shards because of their load.
+// balanceLoad moves shards because of their load. Below feature level 7 it moves none.
 func (p *planner) balanceLoad() {
 	switch config := p.state.Config(); {
 	case !p.isAtRest():
 	case config.Expected.Group != 0 && !config.Noted:
 		p.noteEffect(config)
-	case p.loads == nil:
-		p.evenOutLoads()
-	default:
+	case p.loads != nil:
 		p.relieveByShards()
 	}
 }

@@ -67,7 +67,7 @@ func TestALightLoadMovesNothing(t *testing.T) {
 				f.reads[hot] += 0.013
 				f.run(80 * time.Second)
 			}
-			if hasMoved := f.moves+f.transfers > 0; hasMoved != (level == protocol.Level6) {
+			if f.moves+f.transfers > 0 {
 				t.Errorf("%d nodes at level %d: %+v", nodes, level, f.tally)
 			}
 		}

@@ -11,6 +11,7 @@ import (
 
 // planCopies plans which shards and replicas are copied.
 func (p *planner) planCopies() {
+	// The queue needs the operations BeginMoves, YieldMoves and HoldCopies.
 	if p.state.Has(protocol.Level6) {
 		p.queue = newCopyQueue(p)
 		p.queue.moves.collect()

@@ -10,8 +10,8 @@ import (
 )
 
 // This file starts moves below feature level 6, where the queue does not exist. The planner records them in the order
-// of their shards, and the state machine begins them in the order of their age. These rules must not change, because
-// nodes of earlier releases apply the same entries, and recorded decisions must replay.
+// of their shards, and the state machine begins them in the order of their age. That second rule must not change, because
+// nodes of earlier releases apply the same entries.
 
 // planMovesByShard starts moves for the shards that one group serves and that the config assigns to another.
 func (p *planner) planMovesByShard() {
@@ -79,7 +79,7 @@ func (p *planner) startMoves(due []dueMove, limit int) {
 			continue
 		}
 		limit--
-		p.addMove(m.from, m.to, bytes)
+		p.addMove(m.to, bytes)
 		hasStarted = true
 		p.startMove(m.shard, m.from, m.to)
 	}

@@ -59,7 +59,7 @@ func (d demand) belowLevel6() demand {
 
 // demand collects the inputs that determine the number of groups.
 func (view *clusterView) demand() demand {
-	d := demand{nodes: len(view.liveCandidates), shards: len(view.state.Shards), bytes: view.bytes, isBelowLevel6: !view.state.Has(protocol.Level6)}
+	d := demand{nodes: len(view.liveCandidates), shards: len(view.state.Shards), bytes: view.bytes}
 	d.cores, _ = view.liveCores()
 	for _, n := range view.state.Nodes {
 		if n.State != shardmap.NodeRemoved && !n.Drain && !view.isLive(n.ID) {
@@ -80,17 +80,18 @@ func (view *clusterView) liveCores() (counted, all float64) {
 		second = max(second, min(largest, cores))
 		largest = max(largest, cores)
 	}
+	// Below level 5, a leader of release 0.4.0 may take over, and would add the removed groups again.
 	if !view.state.Has(protocol.Level5) || len(view.liveCandidates) < 2 {
 		return all, all
 	}
 	return all - (largest - second), all
 }
 
-// String describes the demand in advice and in stored reasons, which must stay the same below level 6.
+// String describes the demand in advice and in stored reasons.
 func (d demand) String() string {
 	// Each node counts as at least one core, even if several share a smaller machine. With only that minimum, the number
 	// could be wrong and does not affect the advice, so it is left out.
-	if !d.isBelowLevel6 && d.cores <= float64(d.nodes) {
+	if d.cores <= float64(d.nodes) {
 		return fmt.Sprintf("%d nodes with %s of data", d.nodes, bytesize.Text(d.bytes))
 	}
 	return fmt.Sprintf("%d nodes with %g cores and %s of data", d.nodes, math.Round(10*d.cores)/10, bytesize.Text(d.bytes))
@@ -195,6 +196,7 @@ func (p *planner) adviseOnGroups(d demand, current, want int) {
 	}
 	if groupBytes := d.bytes / int64(max(current, want)); groupBytes > 2*bytesPerGroup {
 		remedy := "create a standby with more --shards, and switch to it; see `flotilla follow --help`"
+		// See needsGroupPerShard.
 		if !s.Has(protocol.Level5) && d.outgrowsShards() && d.bytes/int64(d.shards) <= 2*bytesPerGroup {
 			remedy = "after `flotilla upgrade finish`, each shard can have its own group"
 		}
@@ -206,6 +208,7 @@ func (p *planner) adviseOnGroups(d demand, current, want int) {
 	if s.Policy.AutoGroups || !needsAdvice {
 		return
 	}
+	// The command Set needs level 4.
 	if s.Has(protocol.Level4) {
 		p.advise("there are %d groups, but %v should have %d: `flotilla settings set groups auto` lets the cluster adjust them",
 			current, d, want)

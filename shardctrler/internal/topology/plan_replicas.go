@@ -184,6 +184,7 @@ func (view *clusterView) hasLostVoter(voters []ObservedMember) bool {
 // replaced because of damage.
 func (view *clusterView) isQueuedRepair(g Group, voters, kept []ObservedMember) bool {
 	isOverdue := func(m ObservedMember) bool { return view.isRepairOverdue(m) && !slices.Contains(kept, m) }
+	// The queue needs the operations BeginMoves and HoldCopies.
 	return view.state.Has(protocol.Level6) && g.ID != raft.ConfigGroup && (view.hasLostVoter(voters) || slices.ContainsFunc(voters, isOverdue))
 }
 
@@ -438,10 +439,10 @@ func (view *clusterView) pickTargets(candidates, occupied []CandidateNode, n int
 	})
 }
 
-// isBusyFor returns a function that reports whether a node receives too many replicas to get one of the group. From
-// feature level 6 on, the config group waits for no other copy.
+// isBusyFor returns a function that reports whether a node receives too many replicas to get one of the group. The
+// config group waits for no other copy.
 func (view *clusterView) isBusyFor(group raft.GroupID) func(CandidateNode) bool {
-	neverWaits := group == raft.ConfigGroup && view.state.Has(protocol.Level6)
+	neverWaits := group == raft.ConfigGroup
 	return func(s CandidateNode) bool { return !neverWaits && view.nodeUse(s.ID).incomingReplicas >= incomingMax }
 }
 

@@ -17,6 +17,7 @@ const restartMax = 30 * time.Minute
 
 // findRestarting returns the nodes with data that are in maintenance, or silent but expected to return soon.
 func (view *clusterView) findRestarting() map[raft.NodeID]bool {
+	// Stand-ins need a shard map that sends clients past a preferred leader that is down; see firstToAsk.
 	if !view.state.Has(protocol.Level5) {
 		return nil
 	}
@@ -76,7 +77,8 @@ func (p *planner) chooseStandIns(groups []Group, led map[raft.NodeID]float64) {
 }
 
 // firstToAsk returns the preferred leader of a group for the shard map. Clients try that node first, so while it
-// is down, slow or in maintenance, the map names another voter that is up instead.
+// is down, slow or in maintenance, the map names another voter that is up instead. All releases must report the same map
+// for the same state, so each rule waits for its feature level.
 func (s *State) firstToAsk(g Group) raft.NodeID {
 	if n, _ := s.node(g.Preferred); (n.State != shardmap.NodeDown && !MustHandOver(s, n.ID)) || !s.Has(protocol.Level5) {
 		return g.Preferred

@@ -21,6 +21,7 @@ func (d demand) outgrowsShards() bool { return 2*d.neededGroups() > float64(d.sh
 func (view *clusterView) needsGroupPerShard(d demand, current int) bool {
 	switch {
 	case !view.state.Has(protocol.Level5) || d.shards > groupsMax/2:
+		// Below level 5, a leader of release 0.4.0 may take over, and would merge the groups again.
 		return false
 	case d.outgrowsShards():
 		return true
@@ -90,7 +91,7 @@ func (view *clusterView) placeGroupPerShard() Rebalance {
 // keepLastShards applies if each shard has its own group. It then stops the shardBalancer from taking a group's only
 // shard. The shardBalancer redistributes shards among groups.
 func (view *clusterView) keepLastShards(d *shardBalancer) {
-	if !view.state.Has(protocol.Level5) || len(d.serving) < len(view.state.Shards) {
+	if len(d.serving) < len(view.state.Shards) {
 		return
 	}
 	for _, group := range d.serving {

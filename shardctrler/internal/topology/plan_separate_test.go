@@ -54,9 +54,9 @@ func TestEachShardGetsAGroupAndBack(t *testing.T) {
 }
 
 func TestALostZoneKeepsShardsSeparate(t *testing.T) {
-	f := newFleet(t, autoGroups(64), gb, machines(9, "abc", 8 /* cores */, 100*gb))
+	f := newFleet(t, autoGroups(64), gb, machines(9, "abc", 32 /* cores */, 100*gb))
 	for i := range f.observed.Nodes {
-		f.observed.Nodes[i].Cores = 4
+		f.observed.Nodes[i].Cores = 16
 	}
 	f.silence(time.Hour, inZone("c"))
 	f.checkGroups("without zone c", 64)

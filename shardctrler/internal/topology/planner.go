@@ -75,6 +75,7 @@ func newPlanner(s *State, o Observed) *planner {
 	p.expectedToLeave = make(map[raft.GroupID]raft.NodeID)
 	p.unfit = p.findUnfit()
 	p.zoning = p.findZoning()
+	// A leader-zone needs the queue, and so the operation HoldCopies; see fillLeaderZone.
 	if s.Has(protocol.Level6) {
 		p.zoning.leaderZone = s.Policy.LeaderZone
 	}
@@ -97,6 +98,7 @@ func newPlanner(s *State, o Observed) *planner {
 			}
 		}
 	}
+	// The model needs the reported costs of shards and busy times of nodes, which a scene stores from level 7 on.
 	if s.Has(protocol.Level7) {
 		p.loads = p.newLoadModel()
 	}
@@ -105,6 +107,7 @@ func newPlanner(s *State, o Observed) *planner {
 
 // hasReported reports whether a node has sent everything that the planner needs to know about it.
 func (view *clusterView) hasReported(id raft.NodeID) bool {
+	// A scene stores the reports of disks and cores from level 4 on.
 	return !view.state.Has(protocol.Level4) || view.observedNode(id).Cores > 0
 }
 

@@ -16,6 +16,7 @@ import (
 // everything depends on them. A replica that moves only for balancing enters the queue when it starts, because the
 // planner chooses it only then; [Foresee] predicts those.
 func Queue(s *State, o Observed) []Copy {
+	// The queue needs the operations BeginMoves, YieldMoves and HoldCopies.
 	if !s.Initialised() || !s.Has(protocol.Level6) {
 		return nil
 	}

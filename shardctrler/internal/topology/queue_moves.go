@@ -66,7 +66,7 @@ func (q *moveQueue) collect() {
 		}
 		if m.State == MoveOrdered && !m.Begun {
 			// The move gets its room on the disks in the order of the queue.
-			q.addMove(m.From, m.To, -c.Bytes)
+			q.addMove(m.To, -c.Bytes)
 		}
 		if m.Begun && !c.Ending {
 			c.waitFor(q.fullDiskOf(m))
@@ -183,7 +183,7 @@ func (q *moveQueue) admit(c *Copy) {
 		return
 	}
 	if !c.Started {
-		q.addMove(c.From, c.Group, c.Bytes)
+		q.addMove(c.Group, c.Bytes)
 	}
 	if c.Wait != Runs {
 		return

@@ -138,10 +138,9 @@ func decodeScene(b []byte) (scene, error) {
 	return scene{s, o}, s.check()
 }
 
-// withoutUnusedLoads returns the observation without the loads, unless a planned operation depends on them or a group
-// is hot.
+// withoutUnusedLoads returns the observation without the loads, unless a planned operation depends on them.
 func (o Observed) withoutUnusedLoads(planned []Operation) Observed {
-	if slices.ContainsFunc(planned, func(op Operation) bool { return dependsOnLoad(op.Body) }) || slices.ContainsFunc(o.Groups, ObservedGroup.Hot) {
+	if slices.ContainsFunc(planned, func(op Operation) bool { return dependsOnLoad(op.Body) }) {
 		return o
 	}
 	o.Quiet = 0

@@ -141,6 +141,7 @@ func (t trend) follow(now time.Time, recorded, found Speed) trend {
 
 // Review returns the verdicts that are due, which the caller must commit. It notes in o which nodes seem slow.
 func (w *SpeedWatch) Review(now time.Time, s *State, links *Links, o *Observed) (due []SetSpeed) {
+	// The command SetSpeed needs level 7.
 	if !s.Has(protocol.Level7) {
 		return nil
 	}

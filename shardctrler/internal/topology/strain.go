@@ -104,7 +104,7 @@ func (s strains) longestRest() (longest time.Duration) {
 }
 
 // TrackLoads records in an observation how long its loads have lasted. It continues an earlier observation, which may be
-// empty. It does nothing below feature level 7.
+// empty. It does nothing below feature level 7, where a scene stores no reports of costs and busy times.
 func TrackLoads(s *State, o *Observed, earlier Observed, elapsed time.Duration) {
 	if !s.Has(protocol.Level7) {
 		return

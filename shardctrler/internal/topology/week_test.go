@@ -110,9 +110,9 @@ func (w *workdays) flapLinks(f *busyFleet) {
 }
 
 // simulateWorkdays runs a cluster with 10 GiB and about 20 shards for each node.
-func simulateWorkdays(t *testing.T, level uint32, seed uint64, nodes int, d time.Duration) tally {
+func simulateWorkdays(t *testing.T, seed uint64, nodes int, d time.Duration) tally {
 	initCmd := autoGroups(1 << bits.Len(uint(16*nodes)))
-	initCmd.Level = level
+	initCmd.Level = protocol.Level7
 	f := newBusyFleet(t, initCmd, int64(nodes)*10*gb, machines(nodes, "abc", 2 /* cores */, 200*gb))
 	w := newWorkdays(seed, nodes, len(f.reads))
 	for range d / time.Minute {
@@ -129,24 +129,25 @@ func simulateWorkdays(t *testing.T, level uint32, seed uint64, nodes int, d time
 	}
 	// Count new replicas too. The move of a shard writes three copies.
 	f.movedBytes += f.copiedBytes / 3
-	t.Logf("level %d: %d GiB moved, %d changes of leader; overloaded: nodes %v, groups %v; slow leaders %v",
-		level, f.movedBytes/gb, f.transfers, f.nodeOverload, f.groupOverload, f.slowLeading)
+	t.Logf("%d GiB moved, %d changes of leader; overloaded: nodes %v, groups %v; slow leaders %v",
+		f.movedBytes/gb, f.transfers, f.nodeOverload, f.groupOverload, f.slowLeading)
 	return f.tally
 }
 
-// compareWorkdays checks the rules of feature level 7 against those of level 6, under the same load.
-func compareWorkdays(t *testing.T, seed uint64, nodes int, d time.Duration) (before, after tally) {
-	before, after = simulateWorkdays(t, protocol.Level6, seed, nodes, d), simulateWorkdays(t, protocol.Level7, seed, nodes, d)
+// compareWorkdays checks the planner against what the rules of release 0.6.0 did under the same load. Those evened out
+// the loads of the groups, however idle the nodes were.
+func compareWorkdays(t *testing.T, before, after tally) {
 	if 10*after.movedBytes > before.movedBytes {
 		t.Error("more than a tenth of the bytes have moved")
 	}
 	if after.nodeOverload > before.nodeOverload {
 		t.Error("nodes were overloaded for longer")
 	}
-	if after.slowLeading > 0 || before.slowLeading == 0 {
-		t.Error("want slow leaders only at level 6")
+	if after.slowLeading > 0 {
+		t.Error("a slow node has led")
 	}
-	return before, after
 }
 
-func TestAMorningOf12Nodes(t *testing.T) { compareWorkdays(t, 0 /* seed */, 12 /* nodes */, 8*time.Hour) }
+func TestAMorningOf12Nodes(t *testing.T) {
+	compareWorkdays(t, tally{movedBytes: 168 * gb}, simulateWorkdays(t, 0 /* seed */, 12 /* nodes */, 8*time.Hour))
+}

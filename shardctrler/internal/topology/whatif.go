@@ -95,6 +95,7 @@ func Foresee(checkCanceled func() error, s *State, o Observed, w WhatIf) (Foresi
 		name := fmt.Sprintf("new-%d", i+1)
 		reg := Registration{RandomID: "what-if-" + name, Name: name, Zone: zone, Addr: name + ":0"}
 		register := Register{Registration: reg}
+		// The command Register has a level from level 2 on.
 		if s.Has(protocol.Level2) {
 			register.Highest = s.FeatureLevel()
 		}
@@ -226,6 +227,7 @@ func (f *dryRun) recordBytes(before *State, forecast *Foresight) {
 	for i := range forecast.Replicas {
 		forecast.Replicas[i].Bytes = uint64(groups[forecast.Replicas[i].Group])
 	}
+	// Sizes and disks are reported from level 4 on.
 	if !before.Has(protocol.Level4) {
 		return
 	}

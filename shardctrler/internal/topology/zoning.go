@@ -79,6 +79,7 @@ func (view *clusterView) findZoning() zoning {
 			nodesByZone[n.Zone]++
 		}
 	}
+	// The rule needs the report Observed.ZonesArriving, which a scene stores from level 5 on.
 	if !view.state.Has(protocol.Level5) || withZone == 0 || withoutZone == 0 {
 		return zoning{}
 	}
