@@ -72,10 +72,11 @@ var releasedBytes = map[uint32]map[string]string{
 		"pieces":   "8828e1f64a5a420c08bbc6c201d91282",
 		"strings":  "3f18c61076348f5d50db7afbed263c02",
 
-		"values":        "c574d99efc81e5e85475d74aa3255bd0",
-		"programs":      "d5aced5828edf6f3015522a14c5c7fc4",
-		"steps":         "8ebf6da671cf7999be0a72617a74d57a",
-		"closures":      "0d41f0e1d4d201a36c30426cbc8cf820", // from 0.5.0, which reworded the refusal of a frozen group
+		"values":   "c574d99efc81e5e85475d74aa3255bd0",
+		"programs": "d5aced5828edf6f3015522a14c5c7fc4",
+		"steps":    "8ebf6da671cf7999be0a72617a74d57a",
+		// This sum is from 0.5.0, because that release reworded the refusal of a frozen group.
+		"closures":      "0d41f0e1d4d201a36c30426cbc8cf820",
 		"verifications": "be9a5097cf5a662de257371e71dc8938",
 		"recoveries":    "86e84de08bec779fb9475cb44f799081",
 		"frames":        "911332db7e72dc942018e5f3d66d1c99",
