@@ -14,15 +14,16 @@ type part string
 // all lower layers, but no other part of its own layer. It belongs to the part with the longest pattern that fits.
 var layers = [][]part{
 	{"api/... internal/base/... raft raft/internal/... shardctrler/shardmap"},
-	{"raft/logstore", "raft/statestore/...", "raft/transport", "raft/peer", "raft/rafttest", "gossip", "internal/keys/..."},
+	{"raft/logstore", "raft/statestore/...", "raft/transport", "raft/peer", "gossip", "internal/keys/..."},
 	{"raft/multiraft/...", "internal/base/datadir", "client/routing", "internal/redis/...", "internal/partitions/plan"},
 	{"raft/rsm", "client", "internal/etcd/store"},
 	// shardkv and shardctrler share only the shard map.
 	{"shardkv/...", "shardctrler/...", "resp/...", "internal/etcd/...", "client/partition internal/partitions/..."},
 	{"internal/ops/...", "examples/..."},
 	{"node/internal/..."},
-	// These packages assemble the others.
-	{"node/... cmd/... tests/... internal/testkit/..."},
+	// These packages assemble the others, or only serve tests.
+	{`node/... cmd/... tests/... internal/testkit/...
+		raft/rafttest internal/base/disk/disktest internal/redis/redistest resp/internal/parsertest`},
 }
 
 // bans lists the imports that the layers would allow, but that we do not want.
@@ -39,12 +40,16 @@ var bans = []struct {
 		"raft/logstore raft/statestore/... raft/multiraft/... raft/transport raft/rsm gossip",
 		"ports and tools use the cluster through its calls, not through a node's stores",
 	},
+	{
+		"internal/ops/history", "internal/keys/... internal/redis/... internal/etcd/... internal/ops/... shardkv/... shardctrler/... client/routing",
+		"the tests of upgrades compile it against the client of each release",
+	},
 	{"examples/...", "internal/...", "users must be able to copy an example"},
 	{"cmd/flotilla/internal/cli", "cmd/...", "every family of commands imports it"},
 }
 
-// pureImports lists all packages of this module that a pure package may import. What such a package computes must be
-// the same on every node and in every release, so each new import needs a review.
+// pureImports lists all packages of this module that a pure package may import. A new import could bring in a clock or
+// I/O, or make a state machine differ between releases, so each needs a review.
 var pureImports = map[string]part{
 	"internal/partitions/plan": "",
 	"shardctrler/shardmap":     "raft internal/base/hashslot internal/base/keyname internal/base/phrase",
@@ -56,6 +61,22 @@ var pureImports = map[string]part{
 		internal/base/frame internal/base/keyname internal/base/limits internal/base/oldtext internal/base/phrase
 		internal/base/protocol`,
 	"shardkv/internal/names": "internal/base/limits",
+	"shardkv/internal/locks": "shardctrler/shardmap shardkv/internal/machine",
+	"shardkv/internal/leader": `raft shardctrler/shardmap shardkv/internal/locks shardkv/internal/machine
+		internal/base/assert internal/base/backoff internal/base/frame internal/base/keyname internal/base/limits
+		internal/base/protocol`,
+	"shardkv/internal/requests": `api/flotilla/v1 shardctrler/shardmap shardkv/internal/batches shardkv/internal/leader
+		shardkv/internal/machine shardkv/internal/owners shardkv/internal/wireform
+		internal/keys/access internal/keys/catalog internal/keys/lockqueue internal/keys/ownership
+		internal/base/frame internal/base/keyname internal/base/limits internal/base/phrase internal/base/protocol
+		internal/base/refusals internal/base/wire`,
+	"client/routing": `api/flotilla/v1 raft shardctrler/shardmap internal/keys/catalog
+		internal/base/backoff internal/base/frame internal/base/keyname internal/base/limits internal/base/localread
+		internal/base/phrase internal/base/protocol internal/base/refusals internal/base/wire`,
+	"resp/internal/pipeline": `api/flotilla/v1 raft shardctrler/shardmap internal/keys/reply
+		internal/base/frame internal/base/keyname internal/base/limits internal/base/wire`,
+	"raft/internal/detour":           "raft",
+	"raft/multiraft/internal/repair": "raft raft/statestore",
 }
 
 func TestImportsFollowTheLayers(t *testing.T) {
@@ -90,6 +111,9 @@ func TestObjectionsToImports(t *testing.T) {
 		{"client", "internal/testkit/new", "higher layer"},
 		{"examples/hello", "internal/base/tick", "copy an example"},
 		{"shardkv/internal/machine", "internal/base/tick", "is pure"},
+		{"shardkv/internal/leader", "internal/base/tick", "is pure"},
+		{"raft/multiraft", "raft/rafttest", "higher layer"},
+		{"internal/ops/history", "internal/ops/report", "each release"},
 	} {
 		got := objection(c.pkg, c.imported)
 		if (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
