@@ -150,7 +150,7 @@ func TestEtcdCommands(t *testing.T) {
 	}
 	e.expect(createMany, exitOK, "and 91 more")
 	if len(e.list()) != 3*usercmd.ConcurrentEtcdsMax {
-		t.Errorf("got %v, want all created etcds", usercmd.NamesOf(e.list()))
+		t.Errorf("got %v, want all created etcds", e.list())
 	}
 
 	e.expect("user set default -flushall", exitOK)

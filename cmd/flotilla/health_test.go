@@ -11,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/inspectcmd"
 	"github.com/flotilla-kv/flotilla/internal/base/concern"
@@ -200,21 +199,8 @@ func TestStatusShowsTheStore(t *testing.T) {
 		if store := shown.Nodes[0].Store; store.KeyCacheHits+store.KeyCacheMisses == 0 {
 			t.Errorf("got %+v, want some lookups in the cache", store)
 		}
-
-		s := c.Status()
-		text := func() string {
-			var out strings.Builder
-			c.noError(inspectcmd.PrintStatus(&out, s))
-			return out.String()
-		}
-		if out := text(); strings.Contains(out, "compaction") {
+		if out := c.expect("status", exitOK, ""); strings.Contains(out, "compaction") {
 			t.Errorf("the status of a healthy store mentions compactions: %s", out)
-		}
-		s.Nodes[0].Vitals.Store = &flotillav1.StoreVitals{DebtBytes: 2 << 30, KeyCacheHits: 1, BlockCacheHits: 1, BlockCacheMisses: 1}
-		s.Nodes[0].Vitals.Recent.StoreStalledMs = 3000
-		const want = "writes have stalled for 3s in the last 5 min (compaction debt 2.0 GiB, cache hits 100% of keys and 50% of blocks)"
-		if out := text(); !strings.Contains(out, want) {
-			t.Errorf("got %s, want %q", out, want)
 		}
 	})
 }

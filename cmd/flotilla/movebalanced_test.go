@@ -10,6 +10,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/managecmd"
+	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
@@ -19,7 +20,7 @@ func (c testCluster) createForGrowth() {
 	c.Bootstrap(3, cluster.Shape{Shards: 32, Groups: 3})
 	c.mustRun("settings set groups auto")
 	c.fill(30)
-	c.expect("move wait --balanced", exitOK, managecmd.BalancedText)
+	c.expect("move wait --balanced", exitOK, goal.BalancedText)
 }
 
 // joinTwo starts two nodes, and returns as soon as they have registered.
@@ -77,7 +78,7 @@ func TestBalancedCountsNodesThatHaveJustJoined(t *testing.T) {
 			t.Errorf("there are %d groups, want at least one for each node", groups)
 		}
 		c.expectRest()
-		c.expect("move list", exitOK, managecmd.BalancedText)
+		c.expect("move list", exitOK, goal.BalancedText)
 	})
 }
 
@@ -98,7 +99,7 @@ func TestBalancedFailsIfWorkIsHeldBack(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.createForGrowth()
 		c.mustRun("move pause")
-		c.expect("move wait --balanced", exitOK, managecmd.BalancedText)
+		c.expect("move wait --balanced", exitOK, goal.BalancedText)
 		c.joinTwo()
 		c.expect("move wait --balanced", exitFailed, "a pause holds work back until `flotilla move resume`")
 		if queue := c.pageState().Queue; queue.Pause.Since == 0 || queue.Shards.Forecast+queue.Shards.Waiting == 0 {
@@ -107,7 +108,7 @@ func TestBalancedFailsIfWorkIsHeldBack(t *testing.T) {
 		c.mustRun("move resume", "move cancel --all")
 		c.expect("move wait --balanced", exitFailed, "a cancellation holds work back until 20")
 		c.mustRun("move resume")
-		c.expect("move wait --balanced", exitOK, managecmd.BalancedText)
+		c.expect("move wait --balanced", exitOK, goal.BalancedText)
 		c.expect("move wait --balanced 7", exitUsage, "takes no IDs")
 	})
 }
@@ -115,7 +116,7 @@ func TestBalancedFailsIfWorkIsHeldBack(t *testing.T) {
 func TestMoveListShowsShardsAndReplicas(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Bootstrap(4, cluster.Shape{Shards: 8, Groups: 8})
-		c.expect("move wait --balanced", exitOK, managecmd.BalancedText)
+		c.expect("move wait --balanced", exitOK, goal.BalancedText)
 		shard, group := c.Locate("key")
 		c.mustRun("move pause", "node drain "+c.Nodes[3].Name, fmt.Sprint("shard move ", shard, " ", 2+(group-1)%8))
 		copies := c.listQueue("--queue")

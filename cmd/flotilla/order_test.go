@@ -26,7 +26,7 @@ func TestEveryOrderTakesWaitAndJSON(t *testing.T) {
 		}
 		for _, c := range family.Commands() {
 			if !slices.Contains(noOrders, c.Name()) && (c.Flags().Lookup("wait") == nil || c.Flags().ShorthandLookup("o") == nil) {
-				t.Errorf("%s lacks --wait or -o: pass it to asOrder", c.CommandPath())
+				t.Errorf("%s lacks --wait or -o: pass it to cli.AsOrder", c.CommandPath())
 			}
 		}
 	}

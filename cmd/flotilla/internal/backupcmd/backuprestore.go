@@ -37,7 +37,7 @@ type RestorePoint struct {
 	// omitsArchive is true if the restore leaves out archived writes: the method plan has chosen the last backup by
 	// default, and an archive continues after that backup.
 	omitsArchive bool
-	// usersRecords has the users that belong to the restore. The method find sets it.
+	// usersRecords has the users that belong to the restore. The method Find sets it.
 	usersRecords backup.UsersRecords
 }
 
@@ -181,7 +181,7 @@ func (m *RestorePoint) Rebuild(ctx context.Context, repo *repository.Repository,
 	return rebuildIn(ctx, dir, repo, name, p, out, use)
 }
 
-// rebuildIn is like rebuild, but uses dir for the temporary files.
+// rebuildIn is like Rebuild, but uses dir for the temporary files.
 func rebuildIn(ctx context.Context, dir string, repo *repository.Repository, name string, p *backup.Plan, out io.Writer, use func(*backup.RebuiltCluster) error) error {
 	readStage := beginStage(out, "read")
 	defer readStage.end()
@@ -292,7 +292,7 @@ writes nothing, unless you add --keep-existing.`,
 			if err := users.finish(c, args[0]); err != nil {
 				return err
 			}
-			PrintTakeOverHint(c, repo, nodes, args[0])
+			printTakeOverHint(c, repo, nodes, args[0])
 			return nil
 		},
 	}
@@ -305,9 +305,9 @@ writes nothing, unless you add --keep-existing.`,
 	return command
 }
 
-// PrintTakeOverHint explains how the restored cluster can store backups at the location that it was restored from.
+// printTakeOverHint explains how the restored cluster can store backups at the location that it was restored from.
 // It is only a hint, and not done automatically, because the original cluster is often still running.
-func PrintTakeOverHint(c *cobra.Command, repo *repository.Repository, cluster backup.Cluster, dest string) {
+func printTakeOverHint(c *cobra.Command, repo *repository.Repository, cluster backup.Cluster, dest string) {
 	owner, err := repo.Owner(c.Context())
 	if err == nil {
 		var m *shardmap.Map

@@ -37,7 +37,7 @@ A warning is anything else that does harm, now or later. Copies and moves that
 make progress are neither. See also "flotilla node can-stop".`,
 		Example: `  flotilla status
   flotilla status --check || echo "the cluster needs attention"`,
-	}, cli.GetSteadyStatus, cli.ToStatusJSON, PrintStatus)
+	}, cli.GetSteadyStatus, cli.ToStatusJSON, printStatus)
 	addCheckFlag(g, command)
 	return command
 }
@@ -49,7 +49,7 @@ const (
 	statusLinesMax = 20
 )
 
-func PrintStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
+func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 	fmt.Fprintf(out, "cluster %s  config %d  shards %d", s.ClusterId, s.ConfigNum, s.ShardsTotal)
 	if hash := mapcodec.DecodeHash(s.Hash); hash != shardmap.XXHash {
 		fmt.Fprintf(out, "  hash %v", hash)

@@ -34,7 +34,7 @@ func addHotFlag(g *cli.Globals, list *cobra.Command) {
 			return err
 		}
 		if groups := groupsWithoutLeader(s); len(groups) > 0 {
-			fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: the list may lack the shards of groups %s, which have no leader\n", IDsText(groups))
+			fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: the list may lack the shards of groups %s, which have no leader\n", idsText(groups))
 		}
 		shards := shardsByLoad(s.Loads)
 		if g.Output == "json" {

@@ -24,7 +24,7 @@ func TestHotKeysHaveTheirPlainNames(t *testing.T) {
 
 func TestHotShardsOfGroupsWithoutALeaderAreUnknown(t *testing.T) {
 	s := &flotillav1.ClusterStatus{Groups: []*flotillav1.GroupStatus{{Id: 1}, {Id: 2, Shards: 8}, {Id: 3, Shards: 8, LeaderNode: 1}}}
-	if got := IDsText(groupsWithoutLeader(s)); got != "2" {
+	if got := idsText(groupsWithoutLeader(s)); got != "2" {
 		t.Errorf("got groups %s, want 2", got)
 	}
 }

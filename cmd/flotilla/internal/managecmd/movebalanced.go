@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-const BalancedText = goal.BalancedText
+const balancedText = goal.BalancedText
 
 // outageMax is how long move wait --balanced keeps asking a cluster that has stopped responding.
 const outageMax = goal.OutageMax
@@ -58,7 +58,7 @@ func waitBalanced(ctx context.Context, g *cli.Globals, out io.Writer, view *cli.
 
 // printBalanced says that the cluster is balanced, and what the planner would do under a lower load.
 func printBalanced(out io.Writer, q *flotillav1.ListCopiesResponse) {
-	fmt.Fprintln(out, BalancedText)
+	fmt.Fprintln(out, balancedText)
 	for _, text := range goal.ObstacleTexts(q, flotillav1.BalanceObstacle_KIND_BLOCKED) {
 		fmt.Fprintln(out, report.Printable(text))
 	}

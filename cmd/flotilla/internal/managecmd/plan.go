@@ -167,7 +167,7 @@ func printForesight(out io.Writer, f *flotillav1.Foresight) error {
 		fmt.Fprintln(out)
 		t := cli.NewTable(out, "group", "nodes now", "nodes then")
 		for _, r := range f.Replicas {
-			t.Row(r.Group, IDsText(r.Before), IDsText(r.After))
+			t.Row(r.Group, idsText(r.Before), idsText(r.After))
 		}
 		if err := t.Flush(); err != nil {
 			return err
@@ -224,7 +224,7 @@ func printShardChanges(out io.Writer, shards []*flotillav1.ShardChange) error {
 	}
 	t := cli.NewTable(out, "from group", "to group", "shards")
 	for _, r := range routes {
-		t.Row(r.from, r.to, IDsText(shardsByRoute[r]))
+		t.Row(r.from, r.to, idsText(shardsByRoute[r]))
 	}
 	return t.Flush()
 }

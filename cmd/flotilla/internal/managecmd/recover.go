@@ -181,7 +181,7 @@ func nothingChanged(recoveries []*flotillav1.Recovery) error {
 	for i, recovery := range recoveries {
 		groups[i] = recovery.GetGroup()
 	}
-	return fmt.Errorf("nothing was changed; add --accept-loss to continue groups %s from these replicas", IDsText(groups))
+	return fmt.Errorf("nothing was changed; add --accept-loss to continue groups %s from these replicas", idsText(groups))
 }
 
 // recover starts the recovery of each group, from the replica that the method inspect has found. It tries all groups.
@@ -260,11 +260,11 @@ func printRecovery(out io.Writer, r *flotillav1.Recovery) error {
 		b.WriteString("- the other replicas are deleted, although they may have good copies: copy their data directories first\n")
 	}
 	if len(r.GetMoving()) > 0 {
-		fmt.Fprintf(&b, "- shards %s are moving to or from the group\n", IDsText(r.GetMoving()))
+		fmt.Fprintf(&b, "- shards %s are moving to or from the group\n", idsText(r.GetMoving()))
 	}
 	fmt.Fprintf(&b, "- if the replica on node %d does not know that a shard has moved, two groups or none may serve that shard for a while: check flotilla status\n", r.GetNode())
 	if len(r.GetLostNodes()) > 0 {
-		fmt.Fprintf(&b, "- nodes %s do not answer; if one of them still runs behind a broken network, stop it, because it may answer clients with old data\n", IDsText(r.GetLostNodes()))
+		fmt.Fprintf(&b, "- nodes %s do not answer; if one of them still runs behind a broken network, stop it, because it may answer clients with old data\n", idsText(r.GetLostNodes()))
 	}
 	_, err := io.WriteString(out, b.String())
 	return err

@@ -162,7 +162,7 @@ func printRemade(out io.Writer, plan *flotillav1.RemakePlan) {
 	fmt.Fprintln(out, "transactions on keys of several shards may be torn: what they wrote to other shards stays there")
 	fmt.Fprintln(out, LostOwnersWarning)
 	fmt.Fprintf(out, "to bring the keys back from a backup: flotilla backup restore LOCATION --keep-existing --shards %s\n",
-		strings.ReplaceAll(IDsText(shards), " ", ","))
+		strings.ReplaceAll(idsText(shards), " ", ","))
 	printLeftAlone(out, plan)
 }
 
@@ -176,5 +176,5 @@ func shardsText(shards []uint64) string {
 	if len(shards) == 1 {
 		return fmt.Sprint("shard ", shards[0])
 	}
-	return fmt.Sprintf("%d shards (%s)", len(shards), IDsText(shards))
+	return fmt.Sprintf("%d shards (%s)", len(shards), idsText(shards))
 }

@@ -80,7 +80,7 @@ A cluster whose setting "groups" is auto adds groups by itself. This command and
 		return changeCluster(c, g, r, func(response *flotillav1.ChangeClusterResponse) string {
 			g.Order.Groups = response.Groups
 			g.Pursue(goal.GroupsFilled(response.Groups))
-			return fmt.Sprintf("added %s: %s (config %d); flotilla move list shows the moves", report.CountWithNoun(len(response.Groups), "group"), IDsText(response.Groups), response.ConfigNum)
+			return fmt.Sprintf("added %s: %s (config %d); flotilla move list shows the moves", report.CountWithNoun(len(response.Groups), "group"), idsText(response.Groups), response.ConfigNum)
 		})
 	}
 	return cli.AsOrder(g, add, "the new groups have their shards")
@@ -192,4 +192,4 @@ and start it as a new node; it may have the same name.`,
 	return cli.AsOrder(g, remove, "all replicas of the node are on other nodes")
 }
 
-func IDsText(ids []uint64) string { return cmp.Or(shardctrler.IDsText(ids), "-") }
+func idsText(ids []uint64) string { return cmp.Or(shardctrler.IDsText(ids), "-") }

@@ -255,13 +255,13 @@ etcds. For read-only access, run:
 	return command
 }
 
-func NamesOf(etcds []EtcdJSON) []string {
+func namesOf(etcds []EtcdJSON) []string {
 	return report.ConvertAll(etcds, func(e EtcdJSON) string { return e.Name })
 }
 
 // missingNames returns the names that are not among etcds. etcds must be sorted by name.
 func missingNames(names []string, etcds []EtcdJSON) []string {
-	existing := NamesOf(etcds)
+	existing := namesOf(etcds)
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { _, found := slices.BinarySearch(existing, name); return found })
 }
 
@@ -279,7 +279,7 @@ func printEtcds(g *cli.Globals, out io.Writer, verb string, etcds []EtcdJSON) er
 	if g.Output == "json" {
 		return cli.WriteJSON(out, etcds)
 	}
-	_, err := fmt.Fprintf(out, "%s %s: %s\n", verb, report.CountWithNoun(len(etcds), "virtual etcd"), abbreviateNames(NamesOf(etcds)))
+	_, err := fmt.Fprintf(out, "%s %s: %s\n", verb, report.CountWithNoun(len(etcds), "virtual etcd"), abbreviateNames(namesOf(etcds)))
 	return err
 }
 
