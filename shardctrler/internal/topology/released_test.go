@@ -11,6 +11,13 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
+// The sums of a released level come from that release, and never from this source. To take one:
+//
+//  1. Unpack the release's commit with git archive. Package tests/internal/releases lists the commits.
+//  2. There, delete the tests of this package. Copy in history_test.go, the files history_levelN_test.go up to the
+//     release's level, and history_scripts_test.go if the sum is that of a script.
+//  3. Add a test that prints the result of history.sum or sumOfScript, with the arguments that this file passes.
+
 // releasedSums holds the hashes of three histories for each feature level, as the first release of that level
 // computes them.
 var releasedSums = map[uint32][]uint64{
@@ -26,9 +33,6 @@ var releasedSums = map[uint32][]uint64{
 
 // furtherHistories also draw the commands that the histories above leave out. Each uses the draws of its own row and of
 // all earlier rows. A new command, operation or setting belongs in the draws of the level that is not released yet.
-//
-// The sums of a released level come from the commit of that release. There, history_test.go and the files with the draws
-// up to that level replace the package's tests.
 var furtherHistories = []struct {
 	level uint32
 	draw  draw
@@ -37,6 +41,35 @@ var furtherHistories = []struct {
 	{6, drawLevel6, []uint64{0x15f58176deb7e3b9, 0x3ad9cb0dfbac559a, 0x79156b011a0ccfb8}}, // 0.6.0
 	{7, drawLevel7, []uint64{0x63b7f97029210dcf, 0x2bd441a225d53638, 0xa174e2a434fa3ee7}}, // 0.7.0
 	{8, drawLevel8, []uint64{0x7453bd8bed269729, 0xaa792fbd59f9a6ec, 0x24fc53dff507c1c9}}, // 0.8.0; these may change until it is released
+}
+
+// releasedScripts holds the hashes of the scripted histories, as release 0.7.0 computes them.
+var releasedScripts = []struct {
+	name  string
+	level uint32
+	run   func(*script)
+	sum   uint64
+}{
+	{"many nodes", 7, scriptOfManyNodes, 0xd7bc39492e430dc6},
+	{"old moves", 7, scriptOfOldMoves, 0xbad114e896f9201f},
+	{"many moves", 5, scriptOfManyMoves, 0x6446b13661101adf},
+	{"many moves", 7, scriptOfManyMoves, 0x1ead0721ffba8a05},
+	{"interrupted moves", 6, scriptOfInterruptedMoves, 0xe2af9a5ba25ef281},
+	{"interrupted moves", 7, scriptOfInterruptedMoves, 0xa727370830b6b86f},
+	{"lost shards", 7, scriptOfLostShards, 0x6ef43c65fc56b5ac},
+	{"floods", 7, scriptOfFloods, 0x4a100f2e5c660a64},
+	{"bounds", 7, scriptOfBounds, 0x65d747fadc243dd7},
+	{"maintenance", 7, scriptOfMaintenance, 0xed1a4247f49533cb},
+	{"zones", 7, scriptOfZones, 0xa4e46f6c0cb75002},
+}
+
+// Releases must also store the same records at the limits of the state, and in cases that are too rare to be drawn.
+func TestRecordsOfAReleaseInRareCases(t *testing.T) {
+	for _, row := range releasedScripts {
+		if got := sumOfScript(t, row.level, row.run); got != row.sum {
+			t.Errorf("the script %q at level %d stores other records than release 0.7.0: %#x, want %#x", row.name, row.level, got, row.sum)
+		}
+	}
 }
 
 // Nodes of different releases form one config group, so the same log must store the same records in every release,
