@@ -309,3 +309,31 @@ func scriptOfZones(s *script) {
 		}
 	}
 }
+
+// scriptOfStandIns hashes the leaders that the shard map names while their preferred nodes are down, slow or in
+// maintenance. The map is not stored, but its revision must stand for the same content in every release.
+func scriptOfStandIns(s *script) {
+	var h history
+	for round := range 40 {
+		s.state = new(State)
+		s.create(6, 12, 16)
+		s.state.Policy.Hash = []shardmap.Hash{shardmap.XXHash, shardmap.Slots}[round%2]
+		for range 30 {
+			node := raft.NodeID(1 + h.intN(6))
+			zoned := s.register(int(node))
+			zoned.Zone = pick(&h, []string{"a", "b"})
+			s.apply(pick(&h, []Command{
+				zoned,
+				commitOfBody(SetNodeState{Node: node, State: pick(&h, []shardmap.NodeState{shardmap.NodeUp, shardmap.NodeDown})}),
+				SetSpeed{Node: node, Speed: Speed(h.intN(4)), Own: time.Second, Best: time.Millisecond},
+				MaintainNode{Node: node, For: time.Hour},
+				ReportFailures{Node: node, Failures: []Failure{{Number: h.drawCount, Cause: "a disk error", Severe: true}}},
+				Set{Name: SettingLeaderZone, Text: zoned.Zone},
+				DrainNode{Node: node, Back: h.intN(2) == 0},
+			}))
+			for _, g := range s.state.Map().Groups {
+				fmt.Fprintln(s.records, g.ID, g.Preferred)
+			}
+		}
+	}
+}

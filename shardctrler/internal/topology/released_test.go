@@ -60,6 +60,7 @@ var releasedScripts = []struct {
 	{"floods", 7, scriptOfFloods, 0x4a100f2e5c660a64},
 	{"bounds", 7, scriptOfBounds, 0x65d747fadc243dd7},
 	{"maintenance", 7, scriptOfMaintenance, 0xed1a4247f49533cb},
+	{"stand-ins", 7, scriptOfStandIns, 0xe9313889c0cc2112},
 	{"zones", 7, scriptOfZones, 0xa4e46f6c0cb75002},
 }
 
