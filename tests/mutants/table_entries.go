@@ -17,6 +17,24 @@ func frozenEntryMutants() []*mutant {
 			killers: by("./"+machine, "TestReleasedBytes"),
 		},
 		{
+			name:    "kind-of-item-without-a-history",
+			breaks:  "a pinned history applies each kind of item of a move",
+			changes: in(machine+"/move_import.go", "\tcase itemSession:\n", "\tcase itemSession, 'X':\n"),
+			killers: by("./"+machine, "TestReleasedBytes"),
+		},
+		{
+			name:    "entry-scans-with-the-limits-of-reads",
+			breaks:  "tuning reads does not change what an entry does",
+			changes: in(machine+"/effects.go", "x.read(o, entryPageLimits())", "x.read(o, readPageLimits())"),
+			killers: by("./"+machine, "TestApplyReachesOnlyFrozenCode"),
+		},
+		{
+			name:    "backlog-after-a-loss-ends-earlier",
+			breaks:  "every release applies the entries after a loss of keys in the same way",
+			changes: in(machine+"/loss_backlog.go", "entry <= l.backlogEnd", "entry < l.backlogEnd"),
+			killers: by("./"+machine, "TestReleasedBytes"),
+		},
+		{
 			name:    "limit-of-intents-is-tuned",
 			breaks:  "every release takes the same number of intents",
 			changes: in(machine+"/txn.go", "intentsMax = 16_384", "intentsMax = 32_768"),

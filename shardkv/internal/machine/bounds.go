@@ -172,7 +172,7 @@ func (b *budget) addPage(s Span) error {
 		b.answerBytes += pageBytesMax
 		return nil
 	}
-	page, _, err := b.view.scan(s)
+	page, _, err := b.view.scan(s, entryPageLimits())
 	if err != nil {
 		return err
 	}

@@ -62,6 +62,7 @@
 //	moves_view.go                                               the group's moves as the drivers see them
 //	history.go, events.go, ring.go, selection.go                recent changes, for watches
 //	query.go, view.go, further_scan.go, read_state.go           reads from a view of the state
+//	read_limits.go                                              the limits of a page that a read returns
 //	merged_scan.go, name_cache.go, name_reader.go               one page for several shards, from the cache of names
 //	count_keys.go, count_expiring.go                            estimates of the number of keys
 //	loss.go, loss_backlog.go                                    keys that a recovery has deleted, and the entries after that
@@ -84,12 +85,14 @@
 //   - What it uses of other packages: names (keyname, lockqueue.IsKey), formats (frame, largestring, ownership.IsMark),
 //     the size of a string's pages, some of package limits, and the rules for freezes and imports in package protocol.
 //
-// If other code shares a rule and may want to tune it, this package has its own copy; see frameOpsMax and freezeText.
+// If other code shares a rule and may want to tune it, this package has its own copy; see frameOpsMax, entryPageLimits
+// and freezeText.
 //
 // These parts are free:
 //
 //   - Reads, estimates, and building the pages of a move or a backup. No entry reaches them. freeFiles in frozen_test.go
-//     lists their files. Reads share view.go with entries, so that file is frozen.
+//     lists their files. Reads share the code of view.go with entries, so that file is frozen, but their limits are in
+//     read_limits.go. The pinned histories build the pages of moves themselves, so tuning copy_pages.go changes no hash.
 //   - What entries keep only in memory, as long as no record or answer depends on it: the history for watches, the cache
 //     of names, last_writes.go, the filter in paged_keys.go, prefetching and buffers.
 //
@@ -116,7 +119,7 @@
 //     its level on, so that the hashes of released levels stay the same.
 //
 // A new operation needs a row in operations.go, and cases in Op.encode, decodeOp, effects.do and bounds.go. It needs a
-// history too, and so does a new field or mode of a command.
+// history too, and so does a new field or mode of a command, or a new kind of MoveItem.
 //
 // # Shards
 //

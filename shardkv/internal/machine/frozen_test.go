@@ -16,8 +16,8 @@ import (
 // freeFiles lists the files that may be tuned, because applying an entry uses nothing that they declare.
 var freeFiles = []string{
 	"copy_compare.go", "copy_pages.go", "count_expiring.go", "count_keys.go", "estimate.go", "etcds.go", "expected_results.go",
-	"frame_read.go", "further_scan.go", "merged_check.go", "merged_scan.go", "name_reader.go", "query.go", "read_state.go",
-	"selection.go", "served.go", "stored.go",
+	"frame_read.go", "further_scan.go", "merged_check.go", "merged_scan.go", "name_reader.go", "query.go", "read_limits.go",
+	"read_state.go", "selection.go", "served.go", "stored.go",
 }
 
 // frozenImports lists the names that applying an entry may use of this module's other packages, besides feature levels
@@ -39,7 +39,7 @@ var frozenImports = map[string]string{
 
 // TestApplyReachesOnlyFrozenCode follows all references from the methods that apply entries. Whoever tunes what they
 // reach makes the replicas of two releases diverge. The test misses a method that is called only through an interface, or
-// on a value that comes from another package.
+// on a value that comes from another package. It recognizes a limit by the suffix Max or Min.
 func TestApplyReachesOnlyFrozenCode(t *testing.T) {
 	src := loadSource(t)
 	var reached []types.Object

@@ -38,10 +38,10 @@ type MultiShardScan struct {
 // NewMultiShardScan begins a scan in the shards from firstShard to lastShard, inclusive. keysMax limits the total number
 // of keys, but does not shorten the first page; 0 means the maximum for a page. The caller must close the scan.
 func NewMultiShardScan(view *statestore.View, time int64, s Span, keysMax uint64, firstShard, lastShard shardmap.ShardID) *MultiShardScan {
-	f := &MultiShardScan{view: newReadView(view, Copy{}, time), span: s, pageKeys: s.pageKeys()}
-	limit := uint64(scanKeysMax)
+	f := &MultiShardScan{view: newReadView(view, Copy{}, time), span: s, pageKeys: readPageLimits().keys(&s)}
+	limit := uint64(readKeysMax)
 	if s.CountOnly {
-		limit = countKeysMax
+		limit = readCountMax
 	}
 	f.keysLeft = min(cmp.Or(keysMax, limit), limit)
 	space := appendSpace(nil, kindValue, 0, 0)
@@ -58,7 +58,7 @@ func NewMultiShardScan(view *statestore.View, time int64, s Span, keysMax uint64
 
 // Full reports whether the scan has reached a limit, so that the caller must not scan another shard.
 func (f *MultiShardScan) Full() bool {
-	return f.keysLeft == 0 || f.resultBytes >= scanBytesMax || f.view.bytesRead >= pageReadBytesMax
+	return f.keysLeft == 0 || f.resultBytes >= readBytesMax || f.view.bytesRead >= readExaminedBytesMax
 }
 
 // Scan returns one page of the scan's results in a shard's copy. Shards must be passed in ascending order.
@@ -68,7 +68,7 @@ func (f *MultiShardScan) Scan(shardCopy Copy) (Result, error) {
 	if f.span.Reverse {
 		return f.scanBackwards()
 	}
-	p := page{view: &f.view, span: f.span, limit: f.pageKeys}
+	p := page{view: &f.view, span: f.span, limit: f.pageKeys, sizes: readPageLimits()}
 	p.Pairs = f.spare
 	for _, nameRange := range f.ranges {
 		f.seekKey = AppendValueKey(f.seekKey[:0], shardCopy.Shard, shardCopy.Incarnation, nameRange.lo)
@@ -110,7 +110,7 @@ func (f *MultiShardScan) Scan(shardCopy Copy) (Result, error) {
 func (f *MultiShardScan) scanBackwards() (Result, error) {
 	s := f.span
 	s.Limit = f.pageKeys
-	result, earliestExpiry, err := f.view.scan(s)
+	result, earliestExpiry, err := f.view.scan(s, readPageLimits())
 	f.notePage(&result, result.size()+len(result.Next), earliestExpiry)
 	return result, err
 }

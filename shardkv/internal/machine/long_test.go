@@ -58,7 +58,7 @@ func TestLongManySessionsEndTogether(t *testing.T) {
 			r.applyOne(t, stamp, TimeOnly{})
 			r.view(t, func(view *statestore.View) error {
 				v := shardView{view: snapshotView{view}, inc: r.machine.shards[0].Incarnation, time: stamp}
-				_, _, err := v.scan(Span{Limit: 10})
+				_, _, err := v.scan(Span{Limit: 10}, readPageLimits())
 				return err
 			})
 		}

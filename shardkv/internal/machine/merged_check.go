@@ -45,7 +45,7 @@ func (s *MergedScan) scanEach(source MergeSource, next []byte) (all MergedPage, 
 	for _, c := range source.Copies {
 		v := newReadView(source.View, c, source.Time)
 		for rest, hasMore := span, true; hasMore; hasMore = len(rest.Start) > 0 {
-			result, earliestExpiry, err := v.scan(rest)
+			result, earliestExpiry, err := v.scan(rest, readPageLimits())
 			if err != nil {
 				return MergedPage{}, err
 			}

@@ -45,7 +45,7 @@ func NewMergedScan(c *NameCache, s Span, onlyIfAllFit bool) *MergedScan {
 	if !ok {
 		return nil
 	}
-	s.Limit = min(s.pageKeys(), scanKeysMax)
+	s.Limit = min(readPageLimits().keys(&s), readKeysMax)
 	return &MergedScan{names: c, span: s, ranges: ranges, onlyIfAllFit: onlyIfAllFit}
 }
 
@@ -134,7 +134,7 @@ type MergedPage struct {
 func (s *MergedScan) Run(source MergeSource) (_ MergedPage, ok bool, err error) {
 	m := merger{MergeSource: source, names: s.names}
 	m.copy = newReadView(source.View, Copy{}, source.Time)
-	m.page = page{view: &m.copy, span: s.span, limit: s.span.Limit}
+	m.page = page{view: &m.copy, span: s.span, limit: s.span.Limit, sizes: readPageLimits()}
 	if s.onlyIfAllFit {
 		found, isCached := s.allNames(source.Index)
 		if !isCached {

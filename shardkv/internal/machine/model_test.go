@@ -398,7 +398,7 @@ func (r *rig) compareKeys(t *rapid.T, s *spec) {
 			t.Fatal(err)
 		}
 		v := shardView{view: snapshotView{view}, shard: id, inc: record.Incarnation, time: s.time, atLeastLevel3: true}
-		got, _, err := v.scan(Span{})
+		got, _, err := v.scan(Span{}, entryPageLimits())
 		view.Close()
 		if err != nil {
 			t.Fatal(err)

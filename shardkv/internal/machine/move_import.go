@@ -90,6 +90,8 @@ func (m *Machine) applyPage(b *statestore.Batch, c *MoveEntry, sh *Shard) (*Answ
 	return new(Answer), nil
 }
 
+var errUnknownItem = fmt.Errorf("%w: unknown kind of item", errMalformed)
+
 // importItem applies one item of a page to the copy.
 func (m *Machine) importItem(b *statestore.Batch, sh *Shard, item *MoveItem) error {
 	switch item.Kind {
@@ -109,7 +111,7 @@ func (m *Machine) importItem(b *statestore.Batch, sh *Shard, item *MoveItem) err
 		}
 		return m.clearImported(b, sh, s)
 	}
-	return errMalformed
+	return errUnknownItem
 }
 
 func (m *Machine) importKeyItem(b *statestore.Batch, sh *Shard, key, stored []byte) error {

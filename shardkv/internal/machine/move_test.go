@@ -19,8 +19,6 @@ type migration struct {
 	source, target *rig
 	MoveEntry
 	stamp int64
-	// sendsNewKeys makes the first copy skip no key, as a source of 0.6.0 or earlier does.
-	sendsNewKeys bool
 }
 
 const movedShard shardmap.ShardID = 0
@@ -56,11 +54,26 @@ func (r *rig) view(t fataler, read func(*statestore.View) error) {
 }
 
 func (x *migration) scanVersionMax(sh *Shard) uint64 {
-	if x.sendsNewKeys {
-		return allVersions
-	}
 	status := ExportStatus{sh.ID, sh.ShardRecord, *sh.export}
 	return status.ScanVersionMax(&sh.ShardRecord)
+}
+
+// readPage returns the source's page of the given kind that follows a position.
+func (x *migration) readPage(t fataler, kind MoveKind, position []byte, bytesMax int) movePage {
+	if x.source.hasPinnedPages {
+		return pinnedPage(t, x.source, kind, position, bytesMax)
+	}
+	source := x.source.machine.shards[movedShard]
+	var p CopyPage
+	x.source.view(t, func(view *statestore.View) (err error) {
+		if kind == MoveChanges {
+			p, err = TouchedSince(view, movedShard, source.Incarnation, position, bytesMax)
+		} else {
+			p, err = ScanCopy(view, movedShard, source.Incarnation, position, bytesMax, x.scanVersionMax(source))
+		}
+		return err
+	})
+	return movePage{items: p.Items(), next: p.NextPosition, done: p.Done}
 }
 
 // copyPage copies one page of the initial scan or of the changes that follow it. It reports whether the source has
@@ -68,27 +81,19 @@ func (x *migration) scanVersionMax(sh *Shard) uint64 {
 func (x *migration) copyPage(t fataler, bytesMax int) (done bool) {
 	t.Helper()
 	importState, source := x.target.machine.shards[movedShard].importState, x.source.machine.shards[movedShard]
-	var p CopyPage
 	kind, position := MoveChunk, importState.ChunkPosition
 	if importState.HasAllChunks {
 		kind, position = MoveChanges, importState.ChangesPosition
 	}
-	x.source.view(t, func(view *statestore.View) (err error) {
-		if importState.HasAllChunks {
-			p, err = TouchedSince(view, movedShard, source.Incarnation, position, bytesMax)
-		} else {
-			p, err = ScanCopy(view, movedShard, source.Incarnation, position, bytesMax, x.scanVersionMax(source))
-		}
-		return err
-	})
-	if importState.HasAllChunks && p.Done && bytes.Equal(p.NextPosition, position) {
+	p := x.readPage(t, kind, position, bytesMax)
+	if importState.HasAllChunks && p.done && bytes.Equal(p.next, position) {
 		return true
 	}
 	setPage := func(c *MoveEntry) {
 		c.From = bytes.Clone(position)
-		c.To = p.NextPosition
-		c.Done = p.Done && kind == MoveChunk
-		c.Items = p.Items()
+		c.To = p.next
+		c.Done = p.done && kind == MoveChunk
+		c.Items = p.items
 		if kind == MoveChunk {
 			c.Verification = source.Verification
 		}
@@ -97,10 +102,10 @@ func (x *migration) copyPage(t fataler, bytesMax int) (done bool) {
 	digestBefore := importState.Digest
 	x.mustApplyStep(x.target, t, kind, setPage)
 	digestAfter := x.target.machine.shards[movedShard].importState.Digest
-	if a := x.applyStep(x.target, t, kind, setPage); a.Refused == CodeOK && !bytes.Equal(position, p.NextPosition) {
+	if a := x.applyStep(x.target, t, kind, setPage); a.Refused == CodeOK && !bytes.Equal(position, p.next) {
 		t.Fatalf("the same page was taken twice: the digest was %v, %v, and is %v", digestBefore, digestAfter, x.target.machine.shards[movedShard].importState.Digest)
 	}
-	return kind == MoveChanges && p.Done
+	return kind == MoveChanges && p.done
 }
 
 // handOver hands the shard off and makes the target serve it.

@@ -149,7 +149,7 @@ type firstNames struct {
 func (f *firstNames) precedes(a, b string) bool { return a != b && (a < b) != f.isReverse }
 
 func (f *firstNames) suffice(count, bytes int) bool {
-	return count >= f.countMin || bytes >= scanBytesMax
+	return count >= f.countMin || bytes >= readBytesMax
 }
 
 // allPrecede reports whether there are enough names before the given one.

@@ -121,7 +121,7 @@ func (r *QueryRun) Answer(q *Query, c Copy, time int64) (*Answer, error) {
 		if ops[i].Kind == OpGet {
 			v.memoryLimiter = r.Memory
 		}
-		result, expires, err := v.read(&ops[i])
+		result, expires, err := v.read(&ops[i], readPageLimits())
 		length, lacksMemory := errors.AsType[noMemoryError](err)
 		if err != nil && !lacksMemory {
 			return nil, err

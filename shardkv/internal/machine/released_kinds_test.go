@@ -85,11 +85,14 @@ func (s kindSet) noteValue(v reflect.Value) {
 	}
 }
 
-// allKinds returns what the entries of this build can have. It asks the decoders and the source, so that it needs no
-// edit for something new, except for a kind of MoveItem.
+// allKinds returns what the entries of this build can have. It asks the decoders, the target of a move and the source
+// code, so that it needs no edit for something new.
 func allKinds(t *testing.T) kindSet {
 	s := make(kindSet)
 	scope := loadSource(t).pkg.Scope()
+	target := startMove(t, epoch).target
+	batch := target.replica.NewBatch()
+	defer batch.Close()
 	for kind := range 256 {
 		encoded := append([]byte{byte(kind)}, make([]byte, 64)...)
 		if c, err := DecodeCommand(append([]byte{commandVersion}, encoded...), nil); !errors.Is(err, raft.ErrNewerVersion) {
@@ -103,9 +106,10 @@ func allKinds(t *testing.T) kindSet {
 		if _, ok := new(frame.Op).Cut(encoded); ok {
 			s[fmt.Sprint("operation of a frame ", kind)] = true
 		}
-	}
-	for _, kind := range []byte{kindValue, kindAnswer, itemSession, itemSpan} {
-		s[fmt.Sprintf("item %q", kind)] = true
+		err := target.machine.importItem(batch, target.machine.shards[movedShard], &MoveItem{Kind: byte(kind)})
+		if !errors.Is(err, errUnknownItem) {
+			s[fmt.Sprintf("item %q", byte(kind))] = true
+		}
 	}
 	return s
 }

@@ -10,7 +10,7 @@ import (
 
 // beginMove begins a move with the given ID, and copies what the source has.
 func (rec *recording) beginMove(t *testing.T, source, target *rig, id MigrationID) *migration {
-	x := &migration{source: source, target: target, stamp: rec.time, sendsNewKeys: true, MoveEntry: MoveEntry{Shard: movedShard, ID: id, Generation: 1, Attempt: 1, Peer: otherGroup}}
+	x := &migration{source: source, target: target, stamp: rec.time, MoveEntry: MoveEntry{Shard: movedShard, ID: id, Generation: 1, Attempt: 1, Peer: otherGroup}}
 	x.mustApplyStep(target, t, MoveBeginImport, nil)
 	x.mustApplyStep(source, t, MoveBeginExport, nil)
 	for !x.copyPage(t, 1<<20) {

@@ -17,8 +17,8 @@ import (
 // releasedBytes holds, for each feature level and section, the hash of all stored bytes and answers. The first release
 // of each level computes the same hashes. The hashes of a level may change only until that level is released.
 //
-// The sections with moves take their pages from ScanCopy and TouchedSince. If those are tuned, keep the old pages here,
-// as migration.sendsNewKeys does.
+// To take a hash from a release, copy the history into this package in the source of that release, with the helpers that
+// it lacks, and run it there at the release's level.
 var releasedBytes = map[uint32]map[string]string{
 	1: {
 		"writes":   "9eb51143b4175b151617ba4aff5e00e5",
@@ -42,6 +42,7 @@ var releasedBytes = map[uint32]map[string]string{
 		"closures":      "fe66b2e71840d78acf340e10f40e57e9",
 		"verifications": "937d30a15ae6946c6d5afe279a4db67d",
 		"recoveries":    "3b65214adfe6d0af494b890df557d996",
+		"large scans":   "ed29b23425432516570eb1ca1a39f126",
 	},
 	3: {
 		"writes":   "337557561398f059dd5cd4739a43d5a6",
@@ -60,6 +61,7 @@ var releasedBytes = map[uint32]map[string]string{
 		"closures":      "7b85147187e895238832ddd78f82d8f8",
 		"verifications": "3fc039a0bb10b6f272577a0c2a53a158",
 		"recoveries":    "d78cbdcd873cafe93fa92be1439a2070",
+		"large scans":   "69561ae309b799fb339663f7f1f53b15",
 	},
 	4: {
 		"writes":   "4d5884d57417525e901e86568c85e496",
@@ -81,6 +83,7 @@ var releasedBytes = map[uint32]map[string]string{
 		"recoveries":    "86e84de08bec779fb9475cb44f799081",
 		"frames":        "911332db7e72dc942018e5f3d66d1c99",
 		"watermarks":    "3f89bfcce201c39f90d6f16d19d0d2fe",
+		"large scans":   "69561ae309b799fb339663f7f1f53b15",
 	},
 	5: {
 		"writes":   "7b91b9388a992ad9dce2d00db4b81d0d",
@@ -101,6 +104,7 @@ var releasedBytes = map[uint32]map[string]string{
 		"recoveries":    "4b04761f42cf8ff4ed0f82b6deb72464",
 		"frames":        "d80f9b18c046f89683571ec9177ee920",
 		"watermarks":    "4f6a399c3fc6a9179124bda2674f8f36",
+		"large scans":   "69561ae309b799fb339663f7f1f53b15",
 	},
 	6: {
 		"writes":   "b7f4e1dc8a5c69747937b01302ccc720",
@@ -122,6 +126,8 @@ var releasedBytes = map[uint32]map[string]string{
 		"frames":        "b4b97d51de7b49a24c353247839086a6",
 		"watermarks":    "b5ba5188b4e7343fc61d7579a15416d2",
 		"large clears":  "c1b2fd3c8427d901de95fdd857777447",
+		"large scans":   "69561ae309b799fb339663f7f1f53b15",
+		"backlogs":      "19fa4de4dee8e50eb298dc7def28cb13",
 	},
 	7: {
 		"writes":   "dc2069cf50baa98020caacf9161fccf1",
@@ -144,6 +150,8 @@ var releasedBytes = map[uint32]map[string]string{
 		"watermarks":    "dfb4437759c53ed506076002567414b7",
 		"large clears":  "5405c2de2fdbef546ffcf51448164f11",
 		"inserts":       "bcf8d667cce50459cefc4f7460ff6599",
+		"large scans":   "69561ae309b799fb339663f7f1f53b15",
+		"backlogs":      "67522b5f22f971f6c12841874bff2c50",
 	},
 	8: {
 		"writes":   "32db16c4bd27b4b588c3b5c29e6395e6",
@@ -166,6 +174,8 @@ var releasedBytes = map[uint32]map[string]string{
 		"watermarks":    "0436350aa177942311fcfb2d61c272a6",
 		"large clears":  "33270a87f6dc2b6787989eab57985f6f",
 		"inserts":       "92dd1d21d1767eaa32d55bf3a01ccf21",
+		"large scans":   "69561ae309b799fb339663f7f1f53b15",
+		"backlogs":      "414cbe8875ce571af2b4555ecc71389a",
 	},
 }
 
@@ -190,9 +200,11 @@ var histories = []struct {
 	{"closures", protocol.Level2, recordClosures},
 	{"verifications", protocol.Level2, recordVerifications},
 	{"recoveries", protocol.Level2, recordRecoveries},
+	{"large scans", protocol.Level2, recordLargeScans},
 	{"frames", protocol.Level4, recordFrames},
 	{"watermarks", protocol.Level4, recordWatermarks},
 	{"large clears", protocol.Level6, recordLargeClears},
+	{"backlogs", protocol.Level6, recordBacklogs},
 	{"inserts", protocol.Level7, recordInserts},
 }
 
@@ -266,8 +278,9 @@ type recording struct {
 	restartsAlways bool
 }
 
-// watch makes the recording see each entry that a group applies from now on.
+// watch makes the recording see each entry that a group applies from now on, and pins the pages of its moves.
 func (rec *recording) watch(r *rig) {
+	r.hasPinnedPages = true
 	r.afterApply = func(t fataler, entries []entry, answers []*Answer, timeBefore int64) {
 		// Each batch stores its applied index. If no time has passed, further changes come from the command.
 		if len(answers) == 1 && r.changeCount > 1 && r.machine.state.Time == timeBefore {
@@ -583,7 +596,7 @@ func recordMoves(t *testing.T, rec *recording) {
 			write(owner)
 		}
 		id++
-		x := &migration{source: owner, target: nonOwner, stamp: rec.time, sendsNewKeys: true, MoveEntry: MoveEntry{Shard: movedShard, ID: id, Generation: generation, Attempt: 1, Peer: otherGroup}}
+		x := &migration{source: owner, target: nonOwner, stamp: rec.time, MoveEntry: MoveEntry{Shard: movedShard, ID: id, Generation: generation, Attempt: 1, Peer: otherGroup}}
 		applyLateEntries(x)
 		x.mustApplyStep(nonOwner, t, MoveBeginImport, nil)
 		x.mustApplyStep(owner, t, MoveBeginExport, nil)

@@ -38,6 +38,8 @@ type rig struct {
 	runScan func(*DigestScan)
 	// sweeps holds the keys for which the machine has requested a sweep, which removes the expired fields of a hash.
 	sweeps []string
+	// hasPinnedPages is true if moves from this group take their pages from pinnedPage.
+	hasPinnedPages bool
 	// afterApply, if not nil, is called at the end of apply. timeBefore is the group's time before the entries.
 	afterApply func(t fataler, entries []entry, answers []*Answer, timeBefore int64)
 }

@@ -92,10 +92,15 @@ func (v *shardView) decode(b []byte, ok bool, err error) (Record, bool, error) {
 	return r, r.liveAt(v.time), nil
 }
 
-// Limits of one page of a scan. The page ends at the first limit that is reached. It has at least one key, unless the
-// span has none, or the scan reads pageReadBytesMax of expired values first.
-//
-// Scans in log entries have these limits too, so they are frozen. To tune reads, give those their own.
+// pageLimits are the limits of one page of a scan. The page ends at the first limit that is reached. It has at least one
+// key, unless the span has none, or the scan examines examinedBytesMax of expired values first.
+type pageLimits struct {
+	// keysDefault is the number of keys for a scan that asks for none. countMax replaces it and keysMax in a count.
+	keysDefault, keysMax, countMax uint64
+	bytesMax, examinedBytesMax     int
+}
+
+// Limits of one page of a scan in a log entry. They are frozen. Reads have their own, in read_limits.go.
 const (
 	scanKeysDefault = 1_000
 	scanKeysMax     = 10_000
@@ -108,6 +113,10 @@ const (
 	// pageReadBytesMax limits the size of the values that are examined, including expired ones.
 	pageReadBytesMax = 32 << 20
 )
+
+func entryPageLimits() pageLimits {
+	return pageLimits{keysDefault: scanKeysDefault, keysMax: scanKeysMax, countMax: countKeysMax, bytesMax: scanBytesMax, examinedBytesMax: pageReadBytesMax}
+}
 
 // bounds returns the range of store keys in which the keys of a span are stored.
 func (v *shardView) bounds(s Span) (lo, hi []byte) {
@@ -128,25 +137,18 @@ func (v *shardView) bounds(s Span) (lo, hi []byte) {
 	return lo, hi
 }
 
-// pageKeys is how many keys a page of the scan may have.
-func (s *Span) pageKeys() uint64 {
+// keys is how many keys a page of the scan may have.
+func (l pageLimits) keys(s *Span) uint64 {
 	if s.CountOnly {
-		return min(cmp.Or(s.Limit, countKeysMax), countKeysMax)
+		return min(cmp.Or(s.Limit, l.countMax), l.countMax)
 	}
-	return min(cmp.Or(s.Limit, scanKeysDefault), scanKeysMax)
-}
-
-// PageLimits returns how many keys, and how many bytes of keys and values, a page may have if a scan asks for the given
-// number of keys. The first pair may exceed the bytes.
-func PageLimits(keysAsked uint32) (keys, bytes int) {
-	s := Span{Limit: uint64(keysAsked)}
-	return int(s.pageKeys()), scanBytesMax
+	return min(cmp.Or(s.Limit, l.keysDefault), l.keysMax)
 }
 
 // scan reads one page. earliestExpiry is the earliest expiry among the keys that it counted, 0 if none
 // expires.
-func (v *shardView) scan(s Span) (res Result, earliestExpiry int64, err error) {
-	p := page{view: v, span: s, limit: s.pageKeys()}
+func (v *shardView) scan(s Span, l pageLimits) (res Result, earliestExpiry int64, err error) {
+	p := page{view: v, span: s, limit: l.keys(&s), sizes: l}
 	ranges := v.visibleRanges(s)
 	first, next := (*statestore.Iter).First, (*statestore.Iter).Next
 	if s.Reverse {
@@ -175,6 +177,8 @@ type page struct {
 	view  *shardView
 	span  Span
 	limit uint64
+	// sizes has the limits on bytes. Callers may lower the limit on keys, so that is a field of its own.
+	sizes pageLimits
 
 	Result
 	// earliestExpiry is the earliest expiry among the page's keys, or 0 if none of them expires.
@@ -197,9 +201,9 @@ func (p *page) add(key, stored []byte) error {
 	if !p.span.KeysOnly {
 		size += min(p.view.size(&r), limits.ValueBytesMax)
 	}
-	exceedsBytes := len(p.Pairs) > 0 && p.bytes+size > scanBytesMax
+	exceedsBytes := len(p.Pairs) > 0 && p.bytes+size > p.sizes.bytesMax
 	lacksRoom := p.Count == p.limit || exceedsBytes
-	if p.bytesRead >= pageReadBytesMax || (isLive && lacksRoom) {
+	if p.bytesRead >= p.sizes.examinedBytesMax || (isLive && lacksRoom) {
 		p.Next = append([]byte(nil), key...)
 		p.full = true
 		return nil
@@ -255,9 +259,9 @@ func (v *shardView) holdsFor(c Compare, r Record, exists bool) (holds bool, err 
 }
 
 // read carries out an operation that does not write.
-func (v *shardView) read(o *Op) (res Result, earliestExpiry int64, err error) {
+func (v *shardView) read(o *Op, l pageLimits) (res Result, earliestExpiry int64, err error) {
 	if o.Kind == OpScan {
-		return v.scan(o.Span)
+		return v.scan(o.Span, l)
 	}
 	r, exists, err := v.get(o.Key)
 	if err == nil && exists && !o.NoValue && !o.AnyType {
