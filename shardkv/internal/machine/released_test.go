@@ -152,6 +152,7 @@ var releasedBytes = map[uint32]map[string]string{
 		"inserts":       "bcf8d667cce50459cefc4f7460ff6599",
 		"large scans":   "69561ae309b799fb339663f7f1f53b15",
 		"backlogs":      "67522b5f22f971f6c12841874bff2c50",
+		"rare states":   "048dc5860a8bb826ef98773750188a08",
 	},
 	8: {
 		"writes":   "32db16c4bd27b4b588c3b5c29e6395e6",
@@ -176,6 +177,7 @@ var releasedBytes = map[uint32]map[string]string{
 		"inserts":       "92dd1d21d1767eaa32d55bf3a01ccf21",
 		"large scans":   "69561ae309b799fb339663f7f1f53b15",
 		"backlogs":      "414cbe8875ce571af2b4555ecc71389a",
+		"rare states":   "bf356ee1eab264d13579632fcc08fe00",
 	},
 }
 
@@ -206,6 +208,7 @@ var histories = []struct {
 	{"large clears", protocol.Level6, recordLargeClears},
 	{"backlogs", protocol.Level6, recordBacklogs},
 	{"inserts", protocol.Level7, recordInserts},
+	{"rare states", protocol.Level7, recordRareStates},
 }
 
 // TestReleasedBytes applies a fixed sequence of commands at each level, and compares all stored
