@@ -17,6 +17,12 @@ func frozenConfigMutants() []*mutant {
 			killers: by("./"+topology, "TestRecordsOfARelease"),
 		},
 		{
+			name:    "node-with-a-skipped-id-is-deleted",
+			breaks:  "every release deletes the same node at the limit of nodes",
+			changes: in(topology+"/nodes.go", "n.State == shardmap.NodeRemoved && !d.Lost.Nodes.contains(uint64(n.ID)) &&", "n.State == shardmap.NodeRemoved &&"),
+			killers: by("./"+topology, "TestRecordsOfAReleaseInRareCases"),
+		},
+		{
 			name:    "new-command-has-no-pinned-history",
 			breaks:  "a pinned history applies each kind of command",
 			changes: in(topology+"/codec_command.go", "case tagResumeMoves:", "case tagResumeMoves, 200:"),

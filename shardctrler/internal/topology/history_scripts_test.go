@@ -280,16 +280,19 @@ func scriptOfZones(s *script) {
 	var h history
 	zones := []string{"", "", "a", "b", "c", "d"}
 	near := func(times ...int64) int64 { return pick(&h, times) + int64(h.intN(3)) - 1 }
-	for range 6_000 {
+	for range 20_000 {
 		const since, replaceAfter = 1_000_000, 70_000
 		policy := Policy{Replicas: uint64(1 + h.intN(5)), LeaderZone: pick(&h, zones), ReplaceAfter: replaceAfter}
 		state, g := &State{ClusterID: "cluster", Level: s.level, Time: 2 * since, Policy: policy}, Group{ID: 2, Born: true}
-		for i := range 3 + h.intN(8) {
+		oneIn := 2 + h.intN(2)
+		for i := range 3 + h.intN(10) {
 			n := Node{ID: raft.NodeID(1 + i), Registration: Registration{Zone: pick(&h, zones)}, State: shardmap.NodeUp, Drain: h.intN(10) == 0}
-			if h.intN(3) == 0 {
-				n.State = pick(&h, []shardmap.NodeState{shardmap.NodeDown, shardmap.NodeDown, shardmap.NodeDraining, shardmap.NodeRemoved})
+			if h.intN(oneIn) == 0 {
+				n.State = shardmap.NodeDown
+			} else if h.intN(6) == 0 {
+				n.State = pick(&h, []shardmap.NodeState{shardmap.NodeDraining, shardmap.NodeRemoved})
 			}
-			if h.intN(3) == 0 {
+			if h.intN(oneIn) == 0 {
 				last := since + near(1, replaceAfter-60_000, replaceAfter-500, replaceAfter)
 				state.Failures = append(state.Failures, FailureRecord{Node: n.ID, Count: uint64(h.intN(5)), Since: since, Times: []int64{last}})
 				n.Since = last + 5_000 + near(0, 60_000)

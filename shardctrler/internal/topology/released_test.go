@@ -61,7 +61,7 @@ var releasedScripts = []struct {
 	{"bounds", 7, scriptOfBounds, 0x65d747fadc243dd7},
 	{"maintenance", 7, scriptOfMaintenance, 0xed1a4247f49533cb},
 	{"stand-ins", 7, scriptOfStandIns, 0xe9313889c0cc2112},
-	{"zones", 7, scriptOfZones, 0xa4e46f6c0cb75002},
+	{"zones", 7, scriptOfZones, 0x2f89c6bd4803781c},
 }
 
 // Releases must also store the same records at the limits of the state, and in cases that are too rare to be drawn.
