@@ -23,10 +23,10 @@ func frozenEntryMutants() []*mutant {
 			killers: by("./"+machine, "TestReleasedBytes"),
 		},
 		{
-			name:    "entry-scans-with-the-limits-of-reads",
-			breaks:  "tuning reads does not change what an entry does",
-			changes: in(machine+"/effects.go", "x.read(o, entryPageLimits())", "x.read(o, readPageLimits())"),
-			killers: by("./"+machine, "TestApplyReachesOnlyFrozenCode"),
+			name:    "scan-in-an-entry-returns-more-keys",
+			breaks:  "every release ends the page of a scan in an entry at the same key",
+			changes: in(machine+"/view.go", "keysMax: scanKeysMax,", "keysMax: countKeysMax,"),
+			killers: by("./"+machine, "TestReleasedBytes"),
 		},
 		{
 			name:    "backlog-after-a-loss-ends-earlier",

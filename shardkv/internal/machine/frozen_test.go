@@ -39,7 +39,8 @@ var frozenImports = map[string]string{
 
 // TestApplyReachesOnlyFrozenCode follows all references from the methods that apply entries. Whoever tunes what they
 // reach makes the replicas of two releases diverge. The test misses a method that is called only through an interface, or
-// on a value that comes from another package. It recognizes a limit by the suffix Max or Min.
+// on a value that comes from another package. It recognizes a limit by the suffix Max or Min. It reads the files on
+// disk, so it does not see the bugs that tests/mutants plants.
 func TestApplyReachesOnlyFrozenCode(t *testing.T) {
 	src := loadSource(t)
 	var reached []types.Object
