@@ -249,6 +249,31 @@ func TestAStandbyFollowsALiveRestore(t *testing.T) {
 	})
 }
 
+// TestAStandbyThatStartsDuringALiveRestoreGetsAllPages starts the standby when some pages are staged. They belong to
+// no key yet, so its first copy leaves them out.
+func TestAStandbyThatStartsDuringALiveRestoreGetsAllPages(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Bootstrap(1, smallShape)
+		dir := t.TempDir()
+		c.writeStagedList("list")
+		c.mustRun("backup create "+dir, "del list")
+		location := c.startArchive()
+		standby := c.startAnother()
+		var hasStarted atomic.Bool
+		_, err := c.restoreWithHook(t.Context(), dir, keepExisting, func() {
+			if hasStarted.CompareAndSwap(false, true) {
+				time.Sleep(5 * time.Second) // The archive stores the pages.
+				standby.startJob("follow --temp " + t.TempDir() + " " + location).await("and follows it")
+			}
+		})
+		c.noError(err)
+		c.mustRun("freeze")
+		standby.mustRun("take-over " + location)
+		c.noError(checkStagedList(standby.listItems("list")))
+		standby.expectNoOrphanedPages()
+	})
+}
+
 // clusterAtLevel6 is a cluster whose upgrade seems unfinished.
 type clusterAtLevel6 struct{ backup.Cluster }
 

@@ -88,7 +88,7 @@ func TestTheWrongClusterDoesNotTakeALocationOver(t *testing.T) {
 		if _, err := backup.CloseForRestore(t.Context(), "interrupted", other.nodes()); err != nil {
 			t.Fatal(err)
 		}
-		other.expect(takeOver+" --accept-loss", exitFailed, "cannot be backed up")
+		other.expect(takeOver+" --accept-loss", exitFailed, "nothing was changed: this cluster cannot be backed up")
 		c.mustRun("backup create " + dir)
 
 		other.expect("backup abandon mistyped", exitFailed, "interrupted")

@@ -109,7 +109,7 @@ func damageMutants() []*mutant {
 			name:    "loss-watch-continues",
 			breaks:  "a watch starts over after a recovery has deleted keys",
 			changes: in("shardkv/internal/machine/loss.go", "record.Writes++", ""),
-			killers: by("./cmd/flotilla", "TestFollowersLearnOfARecovery"),
+			killers: by("./shardkv/internal/machine", "TestALossSkipsAVersion"),
 		},
 		{
 			name:    "loss-old-basis-trusted",

@@ -39,7 +39,7 @@ func insertMutants() []*mutant {
 			name:    "insert-standby-lacks-staged-pages",
 			breaks:  "a standby gets all pages of a restored collection",
 			changes: in("shardkv/internal/machine/served.go", "p.Root != nil && p.Stage != 0", "p.Root != nil && p.Stage == 0"),
-			killers: by(cli, "TestAStandbyFollowsALiveRestore"),
+			killers: by(cli, "TestAStandbyThatStartsDuringALiveRestoreGetsAllPages"),
 		},
 	}
 }

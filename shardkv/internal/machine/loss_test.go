@@ -45,6 +45,17 @@ func (r *rig) has(t *testing.T, shard shardmap.ShardID, name []byte) bool {
 	return r.applyOne(t, epoch, plain(shard, Op{Kind: OpGet, Key: name, NoValue: true})).Results[0].Existed
 }
 
+// TestALossSkipsAVersion checks the gap by which watches notice that they have missed the deletion.
+func TestALossSkipsAVersion(t *testing.T) {
+	r := newOneShardRig(t)
+	write := func() uint64 { return r.applyOne(t, epoch, plain(0, put("key", "value"))).Results[0].Version }
+	first, second := write(), write()
+	r.lose(t, "key", 0 /* backlog */)
+	if third := write(); second != first+1 || third != second+2 {
+		t.Errorf("got the versions %d, %d and, after a loss, %d; want steps of 1 and 2", first, second, third)
+	}
+}
+
 // TestTheBacklogBringsBackNoLostValue applies a batch that a lost leader has read after the index of the loss.
 func TestTheBacklogBringsBackNoLostValue(t *testing.T) {
 	for _, isFrameBatch := range []bool{false, true} {
