@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
@@ -158,7 +159,7 @@ type Controller struct {
 	// awaitedNodes lists the nodes whose first report the planner is waiting for.
 	awaitedNodes []raft.NodeID
 	// notes are the warnings and advice of the reconciler's last plan.
-	notes topology.Notes
+	notes planner.Notes
 	// leaderHints holds the last known leader of each group.
 	leaderHints map[raft.GroupID]raft.NodeID
 	// lastStatus is the status that LastSeen returns.

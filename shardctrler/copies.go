@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -38,13 +39,13 @@ type publishedTurn struct {
 	reports   []*flotillav1.NodeReport
 	forecasts *forecaster
 	// outlook returns the outlook of the field state. It is computed once, and only on demand.
-	outlook func() topology.Outlook
+	outlook func() planner.Outlook
 }
 
 func (l *reconcilerLoop) publishTurn(in TurnInput) {
 	observed := l.reconciler.observed
 	l.c.lastTurn.Store(&publishedTurn{term: l.term, state: in.State, observed: observed, reports: in.Reports, forecasts: l.forecasts,
-		outlook: sync.OnceValue(func() topology.Outlook { return topology.LookAhead(in.State, observed) })})
+		outlook: sync.OnceValue(func() planner.Outlook { return planner.LookAhead(in.State, observed) })})
 }
 
 // ListCopies lists the copies that run or wait, and tells whether the planner has anything left to do.
@@ -67,11 +68,11 @@ func (server *CopiesServer) list(ctx context.Context, r *flotillav1.ListCopiesRe
 	if err != nil {
 		return nil, err
 	}
-	var outlook topology.Outlook
+	var outlook planner.Outlook
 	if s == turn.state {
 		outlook = turn.outlook()
 	} else {
-		outlook = topology.LookAhead(s, turn.observed)
+		outlook = planner.LookAhead(s, turn.observed)
 	}
 	if outlook.IsBalanced() && r.Confirm {
 		if outlook, s, err = server.confirm(ctx, s, turn); err != nil {
@@ -94,15 +95,15 @@ func (server *CopiesServer) list(ctx context.Context, r *flotillav1.ListCopiesRe
 
 // confirm returns the outlook with new reports, and the state that it is of. The reconciler's reports can be several
 // seconds old, so they may miss the end of an import, or a node that has just stopped.
-func (server *CopiesServer) confirm(ctx context.Context, s *topology.State, turn *publishedTurn) (topology.Outlook, *topology.State, error) {
+func (server *CopiesServer) confirm(ctx context.Context, s *topology.State, turn *publishedTurn) (planner.Outlook, *topology.State, error) {
 	reports := receivedReports(server.c.collect(ctx, s.Map(), new(flotillav1.GetNodeReportRequest)))
 	s, err := server.c.latestState(ctx)
 	if err != nil {
-		return topology.Outlook{}, nil, err
+		return planner.Outlook{}, nil, err
 	}
 	observed := server.c.observeReports(s, reports)
 	observed.Quiet, observed.Steady = turn.observed.Quiet, turn.observed.Steady
-	return topology.LookAhead(s, observed), s, nil
+	return planner.LookAhead(s, observed), s, nil
 }
 
 // forecastContext limits the wait for a forecast, so that the call still responds in time without it.
@@ -136,13 +137,13 @@ func newCopyList(s *topology.State, limit int) *copyList {
 }
 
 var obstacleKinds = [...]flotillav1.BalanceObstacle_Kind{
-	topology.ObstacleBusy:    flotillav1.BalanceObstacle_KIND_BUSY,
-	topology.ObstacleBlocked: flotillav1.BalanceObstacle_KIND_BLOCKED,
-	topology.ObstacleHeld:    flotillav1.BalanceObstacle_KIND_HELD,
+	planner.ObstacleBusy:    flotillav1.BalanceObstacle_KIND_BUSY,
+	planner.ObstacleBlocked: flotillav1.BalanceObstacle_KIND_BLOCKED,
+	planner.ObstacleHeld:    flotillav1.BalanceObstacle_KIND_HELD,
 }
 
 // addOutlook adds the obstacles, the running copies and the waiting ones.
-func (l *copyList) addOutlook(outlook topology.Outlook, snapshots map[raft.ReplicaKey]snapshotReport) {
+func (l *copyList) addOutlook(outlook planner.Outlook, snapshots map[raft.ReplicaKey]snapshotReport) {
 	l.response.Balanced = outlook.IsBalanced()
 	for _, o := range outlook.Obstacles {
 		l.response.Obstacles = append(l.response.Obstacles,
@@ -150,7 +151,7 @@ func (l *copyList) addOutlook(outlook topology.Outlook, snapshots map[raft.Repli
 	}
 	for _, isRunning := range [...]bool{true, false} {
 		for _, c := range outlook.Copies {
-			if (c.Wait == topology.Runs) == isRunning {
+			if (c.Wait == planner.Runs) == isRunning {
 				l.addQueued(c, snapshots[raft.ReplicaKey{Group: c.Group, Replica: c.Replica}].received)
 			}
 		}
@@ -175,17 +176,17 @@ func (l *copyList) addSlowed(how string, nodes []uint64) {
 		&flotillav1.BalanceObstacle{Kind: flotillav1.BalanceObstacle_KIND_BUSY, Cause: "pace", Text: text})
 }
 
-func (l *copyList) addQueued(c topology.Copy, receivedBytes int64) {
+func (l *copyList) addQueued(c planner.Copy, receivedBytes int64) {
 	w := &flotillav1.QueuedCopy{Stage: flotillav1.QueuedCopy_STAGE_RUNNING, Group: uint64(c.Group), BytesTotal: uint64(c.Bytes)}
-	if c.Wait != topology.Runs {
+	if c.Wait != planner.Runs {
 		w.Stage, w.WaitingFor = flotillav1.QueuedCopy_STAGE_WAITING, "its turn"
 	}
 	// Below that level, the copies have no urgency, and the reason for a wait is not known.
 	if l.state.Has(protocol.Level6) {
-		w.Urgency, w.WaitingFor = c.Urgency.String(), topology.WaitOf(c).Show(l.names)
+		w.Urgency, w.WaitingFor = c.Urgency.String(), planner.WaitOf(c).Show(l.names)
 	}
 	switch {
-	case c.Kind == topology.ShardCopy:
+	case c.Kind == planner.ShardCopy:
 		w.Shard, w.FromGroup, w.Move = new(uint64(c.Shard)), uint64(c.From), uint64(c.Move)
 		l.isQueued[copyKey{shard: c.Shard}] = true
 	case c.Node == 0:
@@ -202,7 +203,7 @@ func (l *copyList) addQueued(c topology.Copy, receivedBytes int64) {
 
 // addForecast adds the copies of a forecast that are not in the queue. The forecast may be older than the state, so it
 // also skips those that are complete.
-func (l *copyList) addForecast(f topology.Foresight) {
+func (l *copyList) addForecast(f planner.Foresight) {
 	for _, change := range f.Replicas {
 		if g, exists := l.state.Group(change.Group); exists && !change.Created && g.ID != raft.ConfigGroup {
 			l.addForecastReplicas(g, change)
@@ -216,7 +217,7 @@ func (l *copyList) addForecast(f topology.Foresight) {
 	}
 }
 
-func (l *copyList) addForecastReplicas(g topology.Group, change topology.ReplicaChange) {
+func (l *copyList) addForecastReplicas(g topology.Group, change planner.ReplicaChange) {
 	for _, node := range change.After {
 		isMember := slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == node })
 		if isMember || slices.Contains(change.Before, node) || l.isQueued[copyKey{group: g.ID, node: node}] {

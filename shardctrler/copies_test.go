@@ -11,6 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -20,17 +21,17 @@ func TestACopyIsListedOnce(t *testing.T) {
 	s := &topology.State{Level: protocol.Level6, Shards: []shardmap.Assignment{{Group: 2}, {Group: 2}, {Group: 3}, {Group: 2}},
 		Nodes:  []topology.Node{{ID: 4, Registration: topology.Registration{Name: "d"}}},
 		Groups: []topology.Group{{ID: 2, Members: []shardmap.Member{{Replica: 7, Node: 4, Learner: true}}}, {ID: 3}, {ID: 4}}}
-	outlook := topology.Outlook{Copies: []topology.Copy{
-		{Kind: topology.ReplicaCopy, Urgency: topology.UrgencyRepair, Group: 3, Wait: topology.WaitsForDisk, WaitNode: 4},
-		{Kind: topology.ShardCopy, Urgency: topology.UrgencyOrder, Shard: 0, From: 2, Group: 3, Move: 9},
-		{Kind: topology.ReplicaCopy, Urgency: topology.UrgencyDrain, Group: 2, Replica: 7, Node: 4},
+	outlook := planner.Outlook{Copies: []planner.Copy{
+		{Kind: planner.ReplicaCopy, Urgency: planner.UrgencyRepair, Group: 3, Wait: planner.WaitsForDisk, WaitNode: 4},
+		{Kind: planner.ShardCopy, Urgency: planner.UrgencyOrder, Shard: 0, From: 2, Group: 3, Move: 9},
+		{Kind: planner.ReplicaCopy, Urgency: planner.UrgencyDrain, Group: 2, Replica: 7, Node: 4},
 	}}
-	var forecast topology.Foresight
+	var forecast planner.Foresight
 	for shard := range shardmap.ShardID(4) {
-		forecast.Shards = append(forecast.Shards, topology.ShardChange{Shard: shard, From: 2, To: 3})
+		forecast.Shards = append(forecast.Shards, planner.ShardChange{Shard: shard, From: 2, To: 3})
 	}
 	for group := raft.GroupID(2); group <= 5; group++ {
-		forecast.Replicas = append(forecast.Replicas, topology.ReplicaChange{Group: group, After: []raft.NodeID{4}, Created: group == 5})
+		forecast.Replicas = append(forecast.Replicas, planner.ReplicaChange{Group: group, After: []raft.NodeID{4}, Created: group == 5})
 	}
 	list := newCopyList(s, 2 /* limit */)
 	list.addOutlook(outlook, map[raft.ReplicaKey]snapshotReport{{Group: 2, Replica: 7}: {received: 100}})

@@ -7,6 +7,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -258,7 +259,7 @@ func runningCopies(s *topology.State, sizes map[raft.GroupID]*flotillav1.GroupSi
 		}
 		for _, g := range r.Groups {
 			for _, m := range g.Replicas {
-				if m.Damaged || m.MatchLag < 0 || m.MatchLag > topology.LearnerLagMax {
+				if m.Damaged || m.MatchLag < 0 || m.MatchLag > planner.LearnerLagMax {
 					c.behind[copyKey{group: raft.GroupID(g.Id), node: raft.NodeID(m.NodeId)}] = true
 				}
 			}
@@ -292,7 +293,7 @@ func activityOf(m *flotillav1.MoveReport) activity {
 }
 
 // addForecast adds the copies that the planner is expected to order.
-func (c copySet) addForecast(f topology.Foresight) {
+func (c copySet) addForecast(f planner.Foresight) {
 	moving := c.state.MovingShards()
 	for _, change := range f.Shards {
 		if _, running := moving[change.Shard]; !running && c.state.Shards[change.Shard].Group == change.From {

@@ -1,6 +1,9 @@
 package shardctrler
 
-import "github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+import (
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+)
 
 // These types were exported by an earlier release. Flotilla itself does not use these names.
 //
@@ -42,13 +45,13 @@ type (
 	ObservedGroup        = topology.ObservedGroup
 	ObservedMember       = topology.ObservedMember
 	ShardLoad            = topology.ShardLoad
-	Site                 = topology.CandidateNode
-	WhatIf               = topology.WhatIf
-	Foresight            = topology.Foresight
-	ShardChange          = topology.ShardChange
-	ReplicaChange        = topology.ReplicaChange
-	LeaderChange         = topology.LeaderChange
-	Candidate            = topology.Candidate
+	Site                 = planner.CandidateNode
+	WhatIf               = planner.WhatIf
+	Foresight            = planner.Foresight
+	ShardChange          = planner.ShardChange
+	ReplicaChange        = planner.ReplicaChange
+	LeaderChange         = planner.LeaderChange
+	Candidate            = planner.Candidate
 	InvalidError         = topology.InvalidError
 	StaleError           = topology.StaleError
 	NameTakenError       = topology.NameTakenError
@@ -76,6 +79,9 @@ var (
 	ErrTooManyNodes = topology.ErrTooManyNodes
 	ErrNoConfig     = topology.ErrNoConfig
 )
+
+// Decision.Replay needs the planner, which package topology cannot import.
+func init() { topology.ReplayDecision = planner.Replay }
 
 // NewDrive is the name that NewReconciler had in release 0.2.
 //

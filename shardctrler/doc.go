@@ -3,9 +3,8 @@
 // implements each node's side: the Cluster service, the node's registration, its copy of
 // the shard map, and, on the leader of the config group, the reconciler.
 //
-// The decision logic and the log's encoding are in package
-// shardctrler/internal/topology, which does no I/O. [State], [Command] and the other names
-// in names.go come from there.
+// The state and the log's encoding are in package shardctrler/internal/topology, and the decision logic is in
+// shardctrler/internal/planner. Neither does I/O. [State], [Command] and the other names in names.go come from there.
 //
 // # Terms
 //

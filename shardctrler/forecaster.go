@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
@@ -26,7 +27,7 @@ type forecaster struct {
 	// mu guards the fields below.
 	mu sync.Mutex
 	// last was made from the state basis, at beganAt, and that took the given time. It is empty if it has failed.
-	last    topology.Foresight
+	last    planner.Foresight
 	basis   *topology.State
 	beganAt time.Time
 	took    time.Duration
@@ -58,10 +59,10 @@ func (f *forecaster) foresee(ctx context.Context, r forecastRequest) {
 	defer cancel()
 	began := time.Now()
 	// After a failure, only the copies in the queue are shown.
-	foresight, _ := Foresee(ctx, r.state, r.observed, topology.WhatIf{})
+	foresight, _ := Foresee(ctx, r.state, r.observed, planner.WhatIf{})
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.last = topology.Foresight{Shards: foresight.Shards, Replicas: foresight.Replicas}
+	f.last = planner.Foresight{Shards: foresight.Shards, Replicas: foresight.Replicas}
 	f.basis, f.beganAt, f.took = r.state, began, time.Since(began)
 	close(f.done)
 	f.done = nil
@@ -69,7 +70,7 @@ func (f *forecaster) foresee(ctx context.Context, r forecastRequest) {
 
 // get returns the last forecast. If a new one is due, it first waits for that until ctx ends. isPending is true if the
 // new one is not complete by then.
-func (f *forecaster) get(ctx context.Context, s *topology.State, observed topology.Observed) (forecast topology.Foresight, isPending bool) {
+func (f *forecaster) get(ctx context.Context, s *topology.State, observed topology.Observed) (forecast planner.Foresight, isPending bool) {
 	if done := f.requestIfDue(forecastRequest{s, observed}); done != nil {
 		select {
 		case <-done:

@@ -8,6 +8,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -48,7 +49,7 @@ func TestThePlannerSeesTimesFromLevel7(t *testing.T) {
 		s.Level = level
 		o := topology.Observed{Nodes: []topology.ObservedNode{{ID: 1}}, Groups: observedGroups(s, reports)}
 		new(capacities).addTo(s, reports, &o)
-		load, node := topology.ShardLoad{Shard: 7, Reads: 4}, topology.ObservedNode{ID: 1, Cores: 2, MovesMax: topology.MovesPerNodeMax}
+		load, node := topology.ShardLoad{Shard: 7, Reads: 4}, topology.ObservedNode{ID: 1, Cores: 2, MovesMax: planner.MovesPerNodeMax}
 		if level == protocol.Level7 {
 			topology.SetCost(&load, 1000, 520)
 			topology.SetBusy(&node, 500)

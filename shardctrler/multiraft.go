@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
-	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 )
 
 // NewStateMachine creates the state machine for this node's replica of the config
@@ -167,7 +167,7 @@ func statusFromMultiraft(s multiraft.GroupStatus) GroupStatus {
 	for _, m := range s.Members {
 		// A few entries can hold much data. So the lag of an empty learner stays unknown while it would look caught up.
 		// Otherwise it would become a voter before its copy has arrived.
-		looksCaughtUp := m.Learner && m.Match == 0 && s.Last <= topology.LearnerLagMax
+		looksCaughtUp := m.Learner && m.Match == 0 && s.Last <= planner.LearnerLagMax
 		if m.MatchKnown && !looksCaughtUp {
 			st.Lag[m.Replica] = max(0, int64(s.Last)-int64(m.Match))
 		}

@@ -2,12 +2,13 @@ package shardctrler
 
 import (
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file re-exports names of package topology for package node, the simulator and the tests, which cannot import
-// an internal package. The names are documented in package topology.
+// This file re-exports names of the packages topology and planner for package node, the simulator and the tests, which
+// cannot import an internal package. The names are documented in those packages.
 
 // State is the replicated state of the config group. The other types are its parts.
 type (
@@ -78,17 +79,17 @@ type (
 )
 
 // Outlook is the result of [Reconciler.Outlook].
-type Outlook = topology.Outlook
+type Outlook = planner.Outlook
 
 // The kinds of obstacles in an Outlook.
 const (
-	ObstacleBusy    = topology.ObstacleBusy
-	ObstacleBlocked = topology.ObstacleBlocked
-	ObstacleHeld    = topology.ObstacleHeld
+	ObstacleBusy    = planner.ObstacleBusy
+	ObstacleBlocked = planner.ObstacleBlocked
+	ObstacleHeld    = planner.ObstacleHeld
 )
 
 // Explanation says why something is where it is.
-type Explanation = topology.Explanation
+type Explanation = planner.Explanation
 
 // Errors with which the config group refuses a command.
 var (
@@ -103,7 +104,7 @@ func EncodeCommand(c Command) []byte { return topology.EncodeCommand(c) }
 func DecodeCommand(b []byte) (Command, error) { return topology.DecodeCommand(b) }
 
 // Plan returns the operations that bring the cluster nearer to its policy.
-func Plan(s *State, o Observed) []Operation { return topology.Plan(s, o) }
+func Plan(s *State, o Observed) []Operation { return planner.Plan(s, o) }
 
 // CommitPlan returns the command that commits a plan together with its inputs.
 func CommitPlan(s *State, o Observed, planned []Operation) Commit {
@@ -113,32 +114,32 @@ func CommitPlan(s *State, o Observed, planned []Operation) Commit {
 // Join returns the command that adds n groups on the emptiest nodes. It adds groups, not nodes. The command is refused
 // unless the given config number is the latest, or 0.
 func Join(s *State, observed Observed, n int, config shardmap.ConfigNum) (Command, error) {
-	return topology.AddGroupsCommand(s, observed, n, config)
+	return planner.AddGroupsCommand(s, observed, n, config)
 }
 
 // ExplainShard explains why a shard is at its group.
 func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, error) {
-	return topology.ExplainShard(s, o, shard)
+	return planner.ExplainShard(s, o, shard)
 }
 
 // ExplainGroup explains why a group's replicas are on their nodes.
 func ExplainGroup(s *State, o Observed, id raft.GroupID) (*Explanation, error) {
-	return topology.ExplainGroup(s, o, id)
+	return planner.ExplainGroup(s, o, id)
 }
 
 // ExplainNode explains why a node has its replicas and leaders.
 func ExplainNode(s *State, o Observed, id raft.NodeID) (*Explanation, error) {
-	return topology.ExplainNode(s, o, id)
+	return planner.ExplainNode(s, o, id)
 }
 
 // ExplainDecision explains a decision and its outcome.
 func ExplainDecision(s *State, id DecisionID) (*Explanation, error) {
-	return topology.ExplainDecision(s, id)
+	return planner.ExplainDecision(s, id)
 }
 
 // CheckExplained is for tests: it checks the explanation of everything in s.
 func CheckExplained(s *State, o Observed, after DecisionID) (last DecisionID, err error) {
-	return topology.CheckExplained(s, o, after)
+	return planner.CheckExplained(s, o, after)
 }
 
 // IDsText formats ascending IDs, and shortens three or more consecutive ones to first-last.

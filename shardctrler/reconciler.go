@@ -9,6 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/internal/base/waits"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -22,7 +23,7 @@ import (
 // idempotent.
 type Reconciler struct {
 	holdTimer holdTimer
-	speeds    topology.SpeedWatch
+	speeds    planner.SpeedWatch
 	links     linkCache
 	// attempts tracks the attempts to send each pending operation and move.
 	attempts map[topology.OperationID]*sendState
@@ -42,7 +43,7 @@ type Reconciler struct {
 	capacities capacities
 	steadiness nodeSetAge
 	// notes are the warnings and advice of the last plan.
-	notes topology.Notes
+	notes planner.Notes
 	// observed is what the last turn has observed. It is not modified afterwards.
 	observed   topology.Observed
 	observedAt time.Time
@@ -105,7 +106,7 @@ type TurnOutput struct {
 //  1. forgets operations and moves that have ended;
 //  2. records the results of earlier attempts, and reports what is done (reconciler_results.go);
 //  3. observes the cluster (reconciler_observe.go), and reports new memberships, failures and slow nodes;
-//  4. plans operations, if there is nothing to report (package topology);
+//  4. plans operations, if there is nothing to report (package planner);
 //  5. sends each pending operation and move to its group, if that is due (reconciler_send.go).
 func (r *Reconciler) Turn(in TurnInput) TurnOutput {
 	var out TurnOutput
@@ -127,7 +128,7 @@ func (r *Reconciler) Turn(in TurnInput) TurnOutput {
 	r.holdTimer.expire(in, &out)
 	if len(out.Commands) == 0 {
 		var planned []topology.Operation
-		if planned, r.notes = topology.PlanWithNotes(in.State, observed); len(planned) > 0 {
+		if planned, r.notes = planner.PlanWithNotes(in.State, observed); len(planned) > 0 {
 			out.Commands = append(out.Commands, topology.CommitPlan(in.State, observed, planned))
 		}
 	}
@@ -137,8 +138,8 @@ func (r *Reconciler) Turn(in TurnInput) TurnOutput {
 
 // Outlook tells whether the planner has anything left to do in the given state, and what blocks it. It uses what the
 // last turn has observed.
-func (r *Reconciler) Outlook(s *topology.State) topology.Outlook {
-	return topology.LookAhead(s, r.observed)
+func (r *Reconciler) Outlook(s *topology.State) planner.Outlook {
+	return planner.LookAhead(s, r.observed)
 }
 
 func (r *Reconciler) forgetEnded(in TurnInput) {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -36,7 +37,7 @@ func (r *Reconciler) markUnrepaired(in TurnInput, groups []topology.ObservedGrou
 				d.term = g.Term
 			case !known:
 				continue
-			case d.term == g.Term, m.Lag >= 0 && m.Lag <= topology.LearnerLagMax:
+			case d.term == g.Term, m.Lag >= 0 && m.Lag <= planner.LearnerLagMax:
 				delete(r.damaged, key)
 				continue
 			}

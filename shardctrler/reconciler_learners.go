@@ -5,6 +5,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
@@ -52,7 +53,7 @@ func (l learnerProgress) withReport(now time.Time, lag int64, c snapshotReport) 
 	if c.received > 0 {
 		l.written = c.written
 	}
-	lagHasImproved := lag >= 0 && (lag < l.lag || l.lag < 0 || lag <= topology.LearnerLagMax)
+	lagHasImproved := lag >= 0 && (lag < l.lag || l.lag < 0 || lag <= planner.LearnerLagMax)
 	if lagHasImproved || c.queued || c.received > l.received {
 		l.lag, l.received, l.progressAt = lag, max(l.received, c.received), now
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/waits"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -45,7 +46,7 @@ func (c *Controller) reconcile(ctx context.Context) {
 		viewChanged := c.News()
 		lead, leads := c.currentLeadership()
 		if !leads || c.stopping.Load() {
-			c.setWaits(nil, topology.Notes{}, nil)
+			c.setWaits(nil, planner.Notes{}, nil)
 			sleep(ctx, turnEvery, viewChanged)
 			continue
 		}
@@ -289,7 +290,7 @@ func (l *reconcilerLoop) askReports(ctx context.Context, now time.Time, state *t
 	l.calls.Go(func() {
 		m := l.machine.Map()
 		reports := l.c.collectEach(ctx, m, func(node raft.NodeID) *flotillav1.GetNodeReportRequest {
-			return &flotillav1.GetNodeReportRequest{CampaignsLast: new(topology.CampaignsLast(state, node))}
+			return &flotillav1.GetNodeReportRequest{CampaignsLast: new(planner.CampaignsLast(state, node))}
 		})
 		l.c.setLastSeen(m, reports)
 		l.mu.Lock()

@@ -9,6 +9,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
@@ -36,7 +37,7 @@ type progressWatch struct {
 	meter copyMeter
 	// sizes has the last reported size of each group. It is nil before the first measurement.
 	sizes    map[raft.GroupID]*flotillav1.GroupSize
-	forecast topology.Foresight
+	forecast planner.Foresight
 	// forecastDue is when to ask for the next forecast.
 	forecastDue time.Time
 	// lastRunning is when a copy was last seen to run.
@@ -70,7 +71,7 @@ func (l *reconcilerLoop) measureProgress(ctx context.Context, reports []*flotill
 	}
 	if len(copies.openCopies) == 0 && !isRunning {
 		w.lastRunning = time.Time{}
-		w.forecast = topology.Foresight{}
+		w.forecast = planner.Foresight{}
 	}
 	isHeld := isEverythingHeld(s)
 	if isHeld {

@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file has the observations that only the queue of copies needs; see topology.Queue.
+// This file has the observations that only the queue of copies needs; see planner.Queue.
 
 // endingMoves returns the moves that are catching up or handing off, sorted. The argument polled has the responses to
 // the reconciler's own requests, which are newer than the reports. It may be nil.

@@ -8,6 +8,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -20,14 +21,14 @@ func TestANewLeaderContinuesRepairs(t *testing.T) {
 	r.index += 600
 	r.apply(t, topology.PauseMoves{})
 	// firstPlanOfATerm returns the queue and the plan of a reconciler that remembers nothing.
-	firstPlanOfATerm := func() ([]topology.Copy, []topology.Operation) {
+	firstPlanOfATerm := func() ([]planner.Copy, []topology.Operation) {
 		in := r.input(NewReconciler(), time.Unix(1, 0), allUp(r.state))
 		in.Alive = func(id raft.NodeID) bool { return id != 4 }
 		for _, report := range in.Reports {
 			report.Cores = 1
 		}
 		o := NewReconciler().observe(in)
-		return topology.Queue(r.state, o), topology.Plan(r.state, o)
+		return planner.Queue(r.state, o), planner.Plan(r.state, o)
 	}
 	comesUp := func(o topology.Operation) bool { _, is := o.Body.(topology.SetNodeState); return is }
 	if queue, planned := firstPlanOfATerm(); len(queue) > 0 || slices.ContainsFunc(planned, comesUp) {
@@ -39,9 +40,9 @@ func TestANewLeaderContinuesRepairs(t *testing.T) {
 		lost.Nodes[i].Cores = 1
 	}
 	lost.Nodes[3] = topology.ObservedNode{ID: 4, Silent: time.Hour}
-	r.apply(t, topology.Commit{Operations: topology.Plan(r.state, lost)})
+	r.apply(t, topology.Commit{Operations: planner.Plan(r.state, lost)})
 	queue, _ := firstPlanOfATerm()
-	isNoRepair := func(c topology.Copy) bool { return c.Urgency != topology.UrgencyRepair || c.Wait != topology.Runs }
+	isNoRepair := func(c planner.Copy) bool { return c.Urgency != planner.UrgencyRepair || c.Wait != planner.Runs }
 	if len(queue) != 3 || slices.ContainsFunc(queue, isNoRepair) {
 		t.Errorf("the new leader has the queue %+v, want three repairs that run", queue)
 	}

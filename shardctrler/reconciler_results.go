@@ -6,6 +6,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -23,7 +24,7 @@ const (
 	// changeTimeout is how long a refused membership change is retried before it is abandoned.
 	changeTimeout = 10 * time.Second
 	// transferHold is how long a group keeps its leader after a transfer.
-	transferHold = topology.TransferHold
+	transferHold = planner.TransferHold
 	// transferHoldUrgent replaces transferHold while the leader is slow or in maintenance. It is longer than observeEvery,
 	// so that the reports show by then whether the transfer has worked.
 	transferHoldUrgent = 5 * time.Second

@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -81,7 +82,7 @@ const (
 // movesMaxOf returns how many moves a node's pace and the setting copy-rate allow in each direction. Running moves share
 // the rate equally, so at a low rate an urgent move would take as long as all of them together.
 func movesMaxOf(r *flotillav1.NodeReport, copyRate uint64) uint64 {
-	moves := uint64(topology.MovesPerNodeMax)
+	moves := uint64(planner.MovesPerNodeMax)
 	if r.BackgroundLimit > 0 {
 		moves = min(moves, uint64(r.BackgroundLimit)/uint64(pacePerMove))
 	}

@@ -7,6 +7,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
@@ -30,12 +31,12 @@ func exchangeLinks(home Home, r *flotillav1.GetNodeReportRequest) *flotillav1.Li
 	return node.Links()
 }
 
-func observedLinks(reports []*flotillav1.NodeReport) *topology.Links {
+func observedLinks(reports []*flotillav1.NodeReport) *planner.Links {
 	micros := func(us uint32) time.Duration { return time.Duration(us) * time.Microsecond }
-	links := topology.NewLinks()
+	links := planner.NewLinks()
 	for _, report := range reports {
 		node := raft.NodeID(report.GetNodeId())
-		links.SetWork(node, topology.Work{BytesPerSecond: report.GetLinks().GetBytesPerS(), Cores: float64(report.GetVitals().GetBusyCores())})
+		links.SetWork(node, planner.Work{BytesPerSecond: report.GetLinks().GetBytesPerS(), Cores: float64(report.GetVitals().GetBusyCores())})
 		for _, r := range report.GetLinks().GetRoundTrips() {
 			links.Add(node, raft.NodeID(r.GetPeer()), topology.RoundTrip{Base: micros(r.GetBaseUs()), Peak: micros(r.GetPeakUs()), Usual: micros(r.GetUsualUs())})
 		}
@@ -46,10 +47,10 @@ func observedLinks(reports []*flotillav1.NodeReport) *topology.Links {
 // linkCache keeps the links of the latest reports, because turns can be far more frequent than reports.
 type linkCache struct {
 	reports []*flotillav1.NodeReport
-	links   *topology.Links
+	links   *planner.Links
 }
 
-func (c *linkCache) get(reports []*flotillav1.NodeReport) *topology.Links {
+func (c *linkCache) get(reports []*flotillav1.NodeReport) *planner.Links {
 	if c.links == nil || !slices.Equal(c.reports, reports) {
 		c.reports, c.links = slices.Clone(reports), observedLinks(reports)
 	}

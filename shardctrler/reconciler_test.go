@@ -7,6 +7,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -15,13 +16,13 @@ import (
 func pendingBirths(t *testing.T) *testCluster {
 	t.Helper()
 	r := newTestCluster(t, 3 /* nodes */, 16 /* shards */, 3 /* replicas */, 2 /* groups */)
-	r.apply(t, topology.Commit{Operations: topology.Plan(r.state, allUp(r.state))})
+	r.apply(t, topology.Commit{Operations: planner.Plan(r.state, allUp(r.state))})
 	// End the growth of the config group, which is not under test.
 	for _, o := range r.state.Operations {
 		c := o.Body.(topology.ChangeMembership)
 		r.apply(t, topology.Observe{Group: 1, Epoch: 3, Members: c.Members[:1]})
 	}
-	for _, o := range topology.Plan(r.state, allUp(r.state)) {
+	for _, o := range planner.Plan(r.state, allUp(r.state)) {
 		if _, ok := o.Body.(topology.Birth); ok {
 			r.apply(t, topology.Commit{Operations: []topology.Operation{o}})
 		}
@@ -213,8 +214,8 @@ func TestAFailedTransferIsGivenUpAndRetriedLater(t *testing.T) {
 
 func TestSendsAreBounded(t *testing.T) {
 	run := newTestCluster(t, 1 /* nodes */, 256 /* shards */, 1 /* replicas */, 200 /* groups */)
-	run.apply(t, topology.Commit{Operations: topology.Plan(run.state, allUp(run.state))})
-	run.apply(t, topology.Commit{Operations: topology.Plan(run.state, allUp(run.state))})
+	run.apply(t, topology.Commit{Operations: planner.Plan(run.state, allUp(run.state))})
+	run.apply(t, topology.Commit{Operations: planner.Plan(run.state, allUp(run.state))})
 	out := run.turn(NewReconciler(), time.Unix(1, 0), topology.Observed{})
 	if len(run.state.Operations) != 200 || len(out.Sends) != sendsMax {
 		t.Fatalf("%d of %d operations were sent, want sendsMax of 200", len(out.Sends), len(run.state.Operations))

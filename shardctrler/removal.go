@@ -7,6 +7,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -41,7 +42,7 @@ func (c *Controller) checkRemoval(ctx context.Context, s *topology.State, observ
 	if s.IsUp(node) {
 		return nil // The state machine checks running nodes: it refuses unless the node is drained.
 	}
-	if err := topology.CheckLastIntactCopy(s, observed, node); err != nil && !r.GetAcceptLoss() {
+	if err := planner.CheckLastIntactCopy(s, observed, node); err != nil && !r.GetAcceptLoss() {
 		return err
 	}
 	for _, g := range s.Groups {

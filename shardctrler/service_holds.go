@@ -13,6 +13,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
@@ -48,7 +49,7 @@ func (s holdsServer) GetHolds(ctx context.Context, r *flotillav1.GetHoldsRequest
 			return nil, err
 		}
 		reports := receivedReports(c.collect(ctx, c.liveNodes(state), new(flotillav1.GetNodeReportRequest)))
-		return describeHolds(state, topology.Queue(state, c.observeReports(state, reports)), reports), nil
+		return describeHolds(state, planner.Queue(state, c.observeReports(state, reports)), reports), nil
 	}
 	return explainOldLeader(forwardTo(ctx, c, local, remoteHolds(flotillav1.HoldsClient.GetHolds, r)))
 }
@@ -95,7 +96,7 @@ func holdTime(ms int64) time.Duration {
 }
 
 // describeHolds returns the holds of a state, and the copies and nodes that have not obeyed them yet.
-func describeHolds(s *topology.State, queue []topology.Copy, reports []*flotillav1.NodeReport) *flotillav1.HoldsResponse {
+func describeHolds(s *topology.State, queue []planner.Copy, reports []*flotillav1.NodeReport) *flotillav1.HoldsResponse {
 	r := &flotillav1.HoldsResponse{Holds: mapcodec.EncodeHolds(s.Map().Holds)}
 	// isCopying has the moves whose targets have reported, and says whether they still ask for data.
 	isCopying := make(map[topology.OperationID]bool)
@@ -108,14 +109,14 @@ func describeHolds(s *topology.State, queue []topology.Copy, reports []*flotilla
 		}
 	}
 	for _, c := range queue {
-		if !c.Started || c.Urgency == topology.UrgencyRepair {
+		if !c.Started || c.Urgency == planner.UrgencyRepair {
 			continue
 		}
 		name := fmt.Sprintf("the copy of group %d to node %d", c.Group, c.Node)
 		// The mark of a hold stops a snapshot, but not the entries that follow it.
 		isMoving := !c.Held || c.CatchingUp
-		runs, isCancelled := isMoving && !c.Ending, c.Wait == topology.WaitsForCancellation
-		if c.Kind == topology.ShardCopy {
+		runs, isCancelled := isMoving && !c.Ending, c.Wait == planner.WaitsForCancellation
+		if c.Kind == planner.ShardCopy {
 			m, _ := s.Move(c.Move)
 			name = fmt.Sprintf("move %d of shard %d", m.ID, m.Shard)
 			runs, isCancelled = !m.Stalled && (!c.Held || isCopying[m.ID]), m.Cancel && m.State == topology.MoveOrdered

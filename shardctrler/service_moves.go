@@ -7,6 +7,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -17,7 +18,7 @@ func (c *Controller) MoveShard(ctx context.Context, r *flotillav1.MoveShardReque
 		buildCommand := func(s *topology.State) (topology.Command, error) {
 			command := orderFromWire(r)
 			reports := receivedReports(c.collect(ctx, c.liveNodes(s), new(flotillav1.GetNodeReportRequest)))
-			return command, topology.CheckRoom(s, c.observeReports(s, reports), command)
+			return command, planner.CheckRoom(s, c.observeReports(s, reports), command)
 		}
 		outcome, _, err := c.decideOrder(ctx, order{subject: subjectOf(subjectLayout, "shard", r.Shard), command: buildCommand})
 		if err != nil {
@@ -85,23 +86,23 @@ func (c *Controller) ListMoves(ctx context.Context, r *flotillav1.ListMovesReque
 		}
 		moves := movesToWire(s, reports, r.Active)
 		if len(reports) > 0 {
-			addWaitReasons(moves, topology.Queue(s, c.observeReports(s, receivedReports(reports))), topology.NamesIn(s))
+			addWaitReasons(moves, planner.Queue(s, c.observeReports(s, receivedReports(reports))), topology.NamesIn(s))
 		}
 		return &flotillav1.ListMovesResponse{Moves: moves, Planned: uint64(s.MovesToPlan())}, nil
 	})
 }
 
 // addWaitReasons gives the moves that have not begun the reason for which they wait in the queue.
-func addWaitReasons(moves []*flotillav1.Move, queue []topology.Copy, names phrase.Names) {
-	waiting := make(map[uint64]topology.Copy)
+func addWaitReasons(moves []*flotillav1.Move, queue []planner.Copy, names phrase.Names) {
+	waiting := make(map[uint64]planner.Copy)
 	for _, c := range queue {
-		if c.Wait != topology.Runs && !c.Started {
+		if c.Wait != planner.Runs && !c.Started {
 			waiting[uint64(c.Move)] = c
 		}
 	}
 	for _, m := range moves {
 		if c, isWaiting := waiting[m.Id]; isWaiting {
-			m.WaitingFor = topology.WaitOf(c).Show(names)
+			m.WaitingFor = planner.WaitOf(c).Show(names)
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -75,7 +76,7 @@ func (c *Controller) changeCluster(ctx context.Context, r *flotillav1.ChangeClus
 		if err := c.checkRemoval(ctx, s, observed, r); err != nil {
 			return nil, err
 		}
-		return command, topology.CheckRoom(s, observed, command)
+		return command, planner.CheckRoom(s, observed, command)
 	}
 	outcome, _, err := c.decideOrder(ctx, order{subject: subjectLayout, command: buildCommand})
 	if err != nil {
@@ -113,7 +114,7 @@ func (c *Controller) observeLiveness(s *topology.State) topology.Observed {
 func changeFromWire(s *topology.State, observed topology.Observed, r *flotillav1.ChangeClusterRequest) (topology.Command, error) {
 	switch change := r.Change.(type) {
 	case *flotillav1.ChangeClusterRequest_AddGroups:
-		return topology.AddGroupsCommand(s, observed, int(change.AddGroups), shardmap.ConfigNum(r.Config))
+		return planner.AddGroupsCommand(s, observed, int(change.AddGroups), shardmap.ConfigNum(r.Config))
 	case *flotillav1.ChangeClusterRequest_RemoveGroup:
 		return topology.RemoveGroup{Group: raft.GroupID(change.RemoveGroup)}, nil
 	case *flotillav1.ChangeClusterRequest_DrainNode:
@@ -146,7 +147,7 @@ func dryRunResponse(ctx context.Context, s *topology.State, observed topology.Ob
 	if len(r.AddNodes) > addedNodesMax {
 		return nil, topology.Invalidf("%d added nodes: want at most %d", len(r.AddNodes), addedNodesMax)
 	}
-	whatIf := topology.WhatIf{Add: r.AddNodes}
+	whatIf := planner.WhatIf{Add: r.AddNodes}
 	var err error
 	if groups, addsGroups := r.Change.(*flotillav1.ChangeClusterRequest_AddGroups); addsGroups {
 		whatIf.Groups = int(groups.AddGroups)
@@ -165,12 +166,12 @@ func dryRunResponse(ctx context.Context, s *topology.State, observed topology.Ob
 
 // Foresee predicts what the planner would do after a change, if nothing else happened and every operation
 // succeeded. It takes seconds in a large cluster, and stops when ctx ends.
-func Foresee(ctx context.Context, s *topology.State, o topology.Observed, w topology.WhatIf) (topology.Foresight, error) {
-	return topology.Foresee(ctx.Err, s, o, w)
+func Foresee(ctx context.Context, s *topology.State, o topology.Observed, w planner.WhatIf) (planner.Foresight, error) {
+	return planner.Foresee(ctx.Err, s, o, w)
 }
 
-func foresightToWire(f topology.Foresight, namer phrase.Names) *flotillav1.Foresight {
-	w := &flotillav1.Foresight{WaitingFor: f.Waits, CopiedBytes: f.Copied, CutShort: new(topology.IsCutShort(f))}
+func foresightToWire(f planner.Foresight, namer phrase.Names) *flotillav1.Foresight {
+	w := &flotillav1.Foresight{WaitingFor: f.Waits, CopiedBytes: f.Copied, CutShort: new(planner.IsCutShort(f))}
 	for _, n := range f.Nodes {
 		w.Nodes = append(w.Nodes, &flotillav1.NodeChange{NodeId: uint64(n.Node), Name: n.Name, BytesBefore: n.Before, BytesAfter: n.After, DiskTotal: n.Disk})
 	}
@@ -184,7 +185,7 @@ func foresightToWire(f topology.Foresight, namer phrase.Names) *flotillav1.Fores
 		w.Leaders = append(w.Leaders, &flotillav1.LeaderChange{Group: uint64(l.Group), From: uint64(l.From), To: uint64(l.To)})
 	}
 	for _, o := range f.Steps {
-		w.Steps = append(w.Steps, namer.Sprintf("%s: %s", topology.OperationText(o), oldtext.Reason(o.Reason)))
+		w.Steps = append(w.Steps, namer.Sprintf("%s: %s", planner.OperationText(o), oldtext.Reason(o.Reason)))
 	}
 	return w
 }
@@ -211,20 +212,20 @@ func (c *Controller) Explain(ctx context.Context, r *flotillav1.ExplainRequest) 
 	})
 }
 
-func (c *Controller) explain(ctx context.Context, s *topology.State, r *flotillav1.ExplainRequest) (*topology.Explanation, error) {
+func (c *Controller) explain(ctx context.Context, s *topology.State, r *flotillav1.ExplainRequest) (*planner.Explanation, error) {
 	switch subject := r.What.(type) {
 	case *flotillav1.ExplainRequest_Shard:
-		return topology.ExplainShard(s, c.observeCluster(ctx, s), shardmap.ShardID(subject.Shard))
+		return planner.ExplainShard(s, c.observeCluster(ctx, s), shardmap.ShardID(subject.Shard))
 	case *flotillav1.ExplainRequest_Group:
 		observed := c.observeCluster(ctx, s)
 		if turn := c.lastTurn.Load(); turn != nil {
-			topology.CopyLeaderHolds(&observed, turn.observed)
+			planner.CopyLeaderHolds(&observed, turn.observed)
 		}
-		return topology.ExplainGroup(s, observed, raft.GroupID(subject.Group))
+		return planner.ExplainGroup(s, observed, raft.GroupID(subject.Group))
 	case *flotillav1.ExplainRequest_Node:
-		return topology.ExplainNode(s, c.observeCluster(ctx, s), raft.NodeID(subject.Node))
+		return planner.ExplainNode(s, c.observeCluster(ctx, s), raft.NodeID(subject.Node))
 	case *flotillav1.ExplainRequest_Decision:
-		return topology.ExplainDecision(s, topology.DecisionID(subject.Decision))
+		return planner.ExplainDecision(s, topology.DecisionID(subject.Decision))
 	}
 	return nil, topology.Invalidf("the request must name a shard, a group, a node or a decision")
 }
@@ -238,7 +239,7 @@ func (c *Controller) observeCluster(ctx context.Context, s *topology.State) topo
 func (c *Controller) observeReports(s *topology.State, reports []*flotillav1.NodeReport) topology.Observed {
 	o := c.observeLiveness(s)
 	o.Groups = observedGroups(s, reports)
-	new(topology.SpeedWatch).Review(time.Now(), s, observedLinks(reports), &o)
+	new(planner.SpeedWatch).Review(time.Now(), s, observedLinks(reports), &o)
 	o.ZonesArriving = s.ZonesArriving(time.Now())
 	o.Ending = endingMoves(s, reports, nil)
 	o.Imports = observedImports(s, reports)
@@ -251,7 +252,7 @@ func (c *Controller) observeReports(s *topology.State, reports []*flotillav1.Nod
 	return o
 }
 
-func explanationToWire(x *topology.Explanation, namer phrase.Names) *flotillav1.Explanation {
+func explanationToWire(x *planner.Explanation, namer phrase.Names) *flotillav1.Explanation {
 	w := &flotillav1.Explanation{Subject: x.Subject, Facts: x.Facts}
 	for _, c := range x.Candidates {
 		w.Candidates = append(w.Candidates, &flotillav1.Candidate{Id: c.ID, Name: c.Name, Chosen: c.Chosen, For: c.For, Against: c.Against})

@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/clustername"
 	"github.com/flotilla-kv/flotilla/internal/base/keyevents"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -214,7 +215,7 @@ func (c *Controller) set(ctx context.Context, command topology.Set) (*flotillav1
 		if err != nil {
 			return nil, err
 		}
-		return command, topology.CheckRoom(s, c.observeCluster(ctx, s), command)
+		return command, planner.CheckRoom(s, c.observeCluster(ctx, s), command)
 	}
 	_, newState, err := c.decideOrder(ctx, order{subject: subjectLayout, command: buildCommand})
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
@@ -64,7 +65,7 @@ func settledCluster(t testing.TB) *testCluster {
 	t.Helper()
 	r := newTestCluster(t, 4 /* nodes */, 512 /* shards */, 3 /* replicas */, 4 /* groups */)
 	for range 10 {
-		planned := topology.Plan(r.state, allUp(r.state))
+		planned := planner.Plan(r.state, allUp(r.state))
 		if len(planned) == 0 {
 			return r
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/waits"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -309,7 +310,7 @@ func reportRequest(r *flotillav1.GetStatusRequest) *flotillav1.GetNodeReportRequ
 }
 
 // plannerState returns what this node's reconciler is waiting for, and the notes of its last plan.
-func (c *Controller) plannerState() ([]*flotillav1.Wait, topology.Notes) {
+func (c *Controller) plannerState() ([]*flotillav1.Wait, planner.Notes) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.waits, c.notes
@@ -460,9 +461,9 @@ func clusterWaits(m *shardmap.Map, groups []*flotillav1.GroupStatus) (all []*flo
 			all = append(all, waits.ForLeader(g.Id))
 		case !g.Born:
 			all = append(all, &flotillav1.Wait{Group: g.Id, Text: fmt.Sprintf("the first shards of group %d", g.Id)})
-		case raft.GroupID(g.Id) == raft.ConfigGroup && voters < topology.ConfigReplicasMin:
-			all = append(all, &flotillav1.Wait{Kind: flotillav1.Wait_CONFIG_REPLICAS, Replicas: topology.ConfigReplicasMin,
-				Text: fmt.Sprintf("the config group to have %d replicas; it has %d%s", topology.ConfigReplicasMin, voters, tooFewNodesSuffix(m))})
+		case raft.GroupID(g.Id) == raft.ConfigGroup && voters < planner.ConfigReplicasMin:
+			all = append(all, &flotillav1.Wait{Kind: flotillav1.Wait_CONFIG_REPLICAS, Replicas: planner.ConfigReplicasMin,
+				Text: fmt.Sprintf("the config group to have %d replicas; it has %d%s", planner.ConfigReplicasMin, voters, tooFewNodesSuffix(m))})
 		}
 	}
 	return all
@@ -477,10 +478,10 @@ func tooFewNodesSuffix(m *shardmap.Map) string {
 			nodes++
 		}
 	}
-	if nodes >= topology.ConfigReplicasMin {
+	if nodes >= planner.ConfigReplicasMin {
 		return ""
 	}
-	return fmt.Sprintf(", and takes more when there are %d nodes instead of %d", topology.ConfigReplicasMin, nodes)
+	return fmt.Sprintf(", and takes more when there are %d nodes instead of %d", planner.ConfigReplicasMin, nodes)
 }
 
 // waitsOfNodes returns what the nodes wait for. The results have no kind, because they do not describe the whole cluster.

@@ -7,14 +7,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/concern"
 	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/internal/base/waits"
-	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 )
 
 // Only the leader of the config group knows of lost shards and of the planner's warnings. This file takes them through
 // its node report to the node that builds the status.
 
 // addPlannerNotes adds the lost shards and the planner's notes to a report.
-func addPlannerNotes(r *flotillav1.NodeReport, plannerWaits []*flotillav1.Wait, notes topology.Notes) {
+func addPlannerNotes(r *flotillav1.NodeReport, plannerWaits []*flotillav1.Wait, notes planner.Notes) {
 	r.LostShards, _ = splitLostShards(plannerWaits)
 	addNodeWarnings(r, concern.NodeOnProbation, notes.Probations)
 	addNodeWarnings(r, concern.NodeSlow, notes.SlowNodes)
@@ -24,7 +24,7 @@ func addPlannerNotes(r *flotillav1.NodeReport, plannerWaits []*flotillav1.Wait, 
 	r.PlannerAdvice = notes.Advice
 }
 
-func addNodeWarnings(r *flotillav1.NodeReport, kind concern.Kind, warnings []topology.NodeWarning) {
+func addNodeWarnings(r *flotillav1.NodeReport, kind concern.Kind, warnings []planner.NodeWarning) {
 	for _, w := range warnings {
 		warning := kind.Warnings(w.Text)[0]
 		warning.NodeId = uint64(w.Node)

@@ -13,6 +13,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/base/waits"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -54,8 +55,8 @@ func TestKindsOfThePlannersWarnings(t *testing.T) {
 	}
 	r := leaderReport()
 	lost := new(Reconciler).listWaits(&topology.State{Doubts: []topology.Doubt{{Group: 7, Settled: true, Missing: []shardmap.ShardID{3}}}}, time.Time{})
-	addPlannerNotes(r, lost, topology.Notes{
-		Probations: []topology.NodeWarning{{Node: 1, Text: "node 1 (n1) is on probation until noon"}},
+	addPlannerNotes(r, lost, planner.Notes{
+		Probations: []planner.NodeWarning{{Node: 1, Text: "node 1 (n1) is on probation until noon"}},
 		Warnings:   []string{`groups 2 have no replica in the leader-zone "it is on probation"`},
 	})
 	old := leaderReport()

@@ -10,6 +10,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -233,7 +234,7 @@ func (c *Controller) setRefusal(refusal string) bool {
 	return isNew
 }
 
-func (c *Controller) setWaits(waits []*flotillav1.Wait, notes topology.Notes, oversight *flotillav1.Oversight) {
+func (c *Controller) setWaits(waits []*flotillav1.Wait, notes planner.Notes, oversight *flotillav1.Oversight) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.waits, c.notes = waits, notes

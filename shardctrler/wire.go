@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -169,7 +170,7 @@ func movesToWire(s *topology.State, reports []nodeResponse, activeOnly bool) []*
 		}
 		w.Reason = reasons[m.Reason]
 		if m.Active() && !m.Begun && s.Holds.Pause.IsOn() {
-			w.WaitingFor = topology.Copy{Wait: topology.WaitsForResume}.WaitText()
+			w.WaitingFor = planner.Copy{Wait: planner.WaitsForResume}.WaitText()
 		}
 		moves = append(moves, w)
 	}

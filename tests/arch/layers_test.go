@@ -34,6 +34,7 @@ var bans = []struct {
 	{"raft/... gossip", "internal/keys/... internal/redis/... shardctrler/... client/...", "the Raft library is usable without the key-value store"},
 	{"raft/multiraft/...", "gossip", "its caller tells it which nodes are alive"},
 	{"shardkv/... shardctrler/...", "client/... gossip raft/transport raft/logstore raft/rsm", "a group's state machine gets its log and its connections from the node"},
+	{"shardctrler/internal/topology", "shardctrler/internal/planner", "what an entry stores is frozen, and the planner is free to change"},
 	{"resp/...", "client/...", "the Redis port reaches the cluster only through its backend"},
 	{
 		"resp/... internal/redis/... internal/etcd/... internal/partitions/... internal/ops/...",
@@ -55,7 +56,7 @@ var pureImports = map[string]part{
 	"shardctrler/shardmap":     "raft internal/base/hashslot internal/base/keyname internal/base/phrase",
 	"shardctrler/internal/topology": `raft shardctrler/shardmap internal/keys/clears
 		internal/base/bytesize internal/base/clustername internal/base/cost internal/base/keyevents internal/base/limits
-		internal/base/oldtext internal/base/phrase internal/base/protocol internal/base/zones`,
+		internal/base/oldtext internal/base/phrase internal/base/protocol`,
 	"shardkv/internal/machine": `raft raft/statestore shardctrler/shardmap shardkv/internal/names
 		internal/keys/largestring internal/keys/lockqueue internal/keys/ownership
 		internal/base/frame internal/base/keyname internal/base/limits internal/base/oldtext internal/base/phrase
@@ -110,6 +111,7 @@ func TestObjectionsToImports(t *testing.T) {
 		{"node/internal/clock", "node", "higher layer"},
 		{"client", "internal/testkit/new", "higher layer"},
 		{"examples/hello", "internal/base/tick", "copy an example"},
+		{"shardctrler/internal/topology", "shardctrler/internal/planner", "frozen"},
 		{"shardkv/internal/machine", "internal/base/tick", "is pure"},
 		{"shardkv/internal/leader", "internal/base/tick", "is pure"},
 		{"raft/multiraft", "raft/rafttest", "higher layer"},

@@ -29,7 +29,6 @@ var largeTypes = map[string]largeType{
 
 	"shardkv/internal/machine.Machine":    {165, "each kind of log entry has its methods, and all change the state of one group"},
 	"shardkv/internal/leader.Group":       {100, "one step decides about all requests of a group, which wait in the same lock tables"},
-	"shardctrler/internal/topology.State": {85, "it is public as shardctrler.State, and its methods are queries"},
 	"shardctrler/internal/topology.draft": {115, "each command of the config group has its methods, and all change one State"},
 	"internal/redis/commands.Call":        {145, "its methods parse the arguments and build the replies of all Redis commands"},
 }

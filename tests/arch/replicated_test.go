@@ -22,6 +22,7 @@ var replicatedPackages = []string{
 	"shardkv/internal/machine",
 	"shardkv/internal/leader", // not replicated, but the simulator must be able to replay it from a seed
 
+	"shardctrler/internal/planner",   // not replicated either, but a stored decision must replay with the same result
 	"raft/multiraft/internal/repair", // not replicated either, but its rules must be testable without a cluster
 	"internal/partitions/plan",       // not replicated, but a model must be able to replay it from a seed
 }

@@ -44,6 +44,9 @@ var otherTextMatches = map[string][]string{
 	"it is also built against earlier clients, whose errors have no kind": {
 		"internal/ops/history/store.go:isDenied",
 	},
+	"only tests call it": {
+		"shardctrler/internal/topologytest/cluster.go:WantRefusal",
+	},
 	"the words are those of Redis": {
 		"client/errors.go:Is",
 		"internal/keys/access/user.go:IsRedisError",
@@ -84,7 +87,7 @@ var otherTextMatches = map[string][]string{
 		"resp/config.go:runConfigSet",
 		"resp/errors.go:partialFailure",
 		"resp/reader.go:run",
-		"shardctrler/internal/topology/explain_check.go:checkDecision",
+		"shardctrler/internal/planner/explain_check.go:checkDecision",
 		"shardkv/internal/machine/exactly_once.go:openSession",
 	},
 }

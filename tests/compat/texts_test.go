@@ -35,9 +35,10 @@ var matchedTexts = map[string][]string{
 		`^, and takes more when there are`, `^an operator: shards `, "are lost; `flotilla shard remake`", `^node %d: %s$`,
 		`^operation %d \(`, `^move %d \(`,
 	},
+	"shardctrler/internal/planner": {`^planning stopped`, `^node %d \(%s\) is %s$`},
 	"shardctrler/internal/topology": {
 		`^there is no cluster yet: run flotilla init at one node$`, `^this node was removed from the cluster`,
-		`^shard %d is not known to be lost`, `^planning stopped`, `^node %d \(%s\) is %s$`, `^on probation until %s: it reported`,
+		`^shard %d is not known to be lost`, `^on probation until %s: it reported`,
 		`, before %s$`, `^name %q zone %q addr `, `^user $`, `^node %d$`, `pause %d us, %d bytes$`,
 	},
 	"shardkv/internal/machine": {`^the transaction was aborted$`, `^the number is a watermark of the session$`},
@@ -57,6 +58,10 @@ func TestMatchedTextsAreThoseOfTheRelease(t *testing.T) {
 	root := releases.All[i].Source(t)
 	var released []string
 	for pkg := range matchedTexts {
+		if pkg == "shardctrler/internal/planner" {
+			// The release has the planner in package topology.
+			continue
+		}
 		released = append(released, stringsIn(t, filepath.Join(root, pkg))...)
 	}
 	for _, patterns := range matchedTexts {

@@ -48,7 +48,7 @@ var simulations = []simulation{
 	},
 	{
 		column: "cluster", pkg: "./tests/sim", test: "TestSeeds", firstSeed: 1,
-		coveredPackages: []string{"raft", "raft/multiraft", "raft/multiraft/internal/repair", "raft/logstore", "raft/statestore", "raft/transport", "shardctrler", "shardctrler/internal/topology", "shardkv", "shardkv/internal/machine", "client/routing"},
+		coveredPackages: []string{"raft", "raft/multiraft", "raft/multiraft/internal/repair", "raft/logstore", "raft/statestore", "raft/transport", "shardctrler", "shardctrler/internal/topology", "shardctrler/internal/planner", "shardkv", "shardkv/internal/machine", "client/routing"},
 		args:            func(n int) []string { return []string{"-seeds", strconv.Itoa(n), "-first", "1"} },
 		failedSeed:      regexp.MustCompile(`(?m)^\s*\S*\s*seed (\d+): violation: `),
 	},

@@ -97,26 +97,26 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "config-group-ignores-zones",
 			breaks:  "the config group is spread over the zones",
-			changes: in("shardctrler/internal/topology/plan_zones.go", "ok && (!p.zoning.incomplete || p.zoning.avoided) {", "ok && false {"),
+			changes: in("shardctrler/internal/planner/plan_zones.go", "ok && (!p.zoning.incomplete || p.zoning.avoided) {", "ok && false {"),
 			killers: by("./tests/virtual", "TestTheConfigGroupIsSpreadOverZones"),
 		},
 		{
 			name:    "copies-ignore-free-disk-space",
 			breaks:  "no copy fills a disk beyond the limit",
-			changes: in("shardctrler/internal/topology/planner.go", "view.nodeUse(node).roomNow() >= view.bytesOf(group)", "true"),
-			killers: by("./shardctrler/internal/topology", "TestAZoneIsAway"),
+			changes: in("shardctrler/internal/planner/planner.go", "view.nodeUse(node).roomNow() >= view.bytesOf(group)", "true"),
+			killers: by("./shardctrler/internal/planner", "TestAZoneIsAway"),
 		},
 		{
 			name:    "groups-added-while-nodes-still-join",
 			breaks:  "nothing is copied while nodes are still joining",
-			changes: in("shardctrler/internal/topology/plan_regroup.go", "p.regrouping = true", "p.regrouping = false"),
-			killers: by("./shardctrler/internal/topology", "TestGroupsWaitForMoreNodes"),
+			changes: in("shardctrler/internal/planner/plan_regroup.go", "p.regrouping = true", "p.regrouping = false"),
+			killers: by("./shardctrler/internal/planner", "TestGroupsWaitForMoreNodes"),
 		},
 		{
 			name:    "estimates-that-barely-differ-move-shards",
 			breaks:  "small differences between estimated sizes move no shards",
-			changes: in("shardctrler/internal/topology/sizes.go", "min(ratio, max(1, 2*ratio-2))", "ratio"),
-			killers: by("./shardctrler/internal/topology", "TestNoisyEstimatesMoveNothing"),
+			changes: in("shardctrler/internal/planner/sizes.go", "min(ratio, max(1, 2*ratio-2))", "ratio"),
+			killers: by("./shardctrler/internal/planner", "TestNoisyEstimatesMoveNothing"),
 		},
 		{
 			name:    "settings-not-stored",

@@ -2,7 +2,7 @@ package main
 
 // fileMutants returns bugs in the repair of files, and in the handling of damaged replicas and bad nodes.
 func fileMutants() []*mutant {
-	const topology = "shardctrler/internal/topology"
+	const planner = "shardctrler/internal/planner"
 	return []*mutant{
 		{
 			name:    "rescue-drops-unapplied-entries",
@@ -43,20 +43,20 @@ func fileMutants() []*mutant {
 		{
 			name:    "planner-removes-a-needed-replica",
 			breaks:  "no replica leaves a damaged group unless an undamaged one stays",
-			changes: in(topology+"/plan_replicas.go", "p.risksData(observed, slices.Concat(staying, promoted))", "false"),
-			killers: by("./"+topology, "TestNoReplicaLeavesUnlessAWholeOneStays"),
+			changes: in(planner+"/plan_replicas.go", "p.risksData(observed, slices.Concat(staying, promoted))", "false"),
+			killers: by("./"+planner, "TestNoReplicaLeavesUnlessAWholeOneStays"),
 		},
 		{
 			name:    "planner-lets-a-damaged-replica-lead",
 			breaks:  "the planner transfers no leadership to a damaged replica",
-			changes: in(topology+"/plan_leaders.go", " && !m.Damaged", ""),
-			killers: by("./"+topology, "TestADamagedReplicaIsGivenNoLeadership"),
+			changes: in(planner+"/plan_leaders.go", " && !m.Damaged", ""),
+			killers: by("./"+planner, "TestADamagedReplicaIsGivenNoLeadership"),
 		},
 		{
 			name:    "planner-moves-without-an-undamaged-replica",
 			breaks:  "no shard begins to move from or to a group without an undamaged replica",
-			changes: in(topology+"/plan_moves_level5.go", "p.lacksIntact(r.from) || p.lacksIntact(r.to)", "false"),
-			killers: by("./"+topology, "TestNoMoveWithoutAWholeReplica"),
+			changes: in(planner+"/plan_moves_level5.go", "p.lacksIntact(r.from) || p.lacksIntact(r.to)", "false"),
+			killers: by("./"+planner, "TestNoMoveWithoutAWholeReplica"),
 		},
 		{
 			name:    "silent-voter-counts-as-undamaged",

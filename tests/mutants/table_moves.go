@@ -8,6 +8,7 @@ func moveMutants() []*mutant {
 		moves      = "./shardkv/internal/moves"
 		controller = "./shardctrler"
 		topology   = "./shardctrler/internal/topology"
+		planner    = "./shardctrler/internal/planner"
 	)
 	return []*mutant{
 		{
@@ -26,7 +27,7 @@ func moveMutants() []*mutant {
 			name:    "forgotten-replicas-count-as-removed",
 			breaks:  "a config group that was restored to an earlier state does not treat replicas that it does not know as removed",
 			changes: in("shardctrler/internal/topology/queries.go", "case doubt.Members && !isMember, !ok", "case doubt.Members && key.Replica == 0, !ok"),
-			killers: by(topology, "TestAConfigGroupThatWentBack"),
+			killers: by(planner, "TestAConfigGroupThatWentBack"),
 		},
 		{
 			name:    "silent-member-counts-as-upgraded",
@@ -98,8 +99,8 @@ func moveMutants() []*mutant {
 		{
 			name:    "two-groups-take-replicas-from-the-same-node",
 			breaks:  "groups that give replicas to a new node at the same time take them from different nodes",
-			changes: in("shardctrler/internal/topology/plan_replicas.go", "if p.pending[g.ID] || p.queue != nil {", "if false {"),
-			killers: by(topology, "TestAddingANodeCopiesNothingTwice"),
+			changes: in("shardctrler/internal/planner/plan_replicas.go", "if p.pending[g.ID] || p.queue != nil {", "if false {"),
+			killers: by(planner, "TestAddingANodeCopiesNothingTwice"),
 		},
 		{
 			name:    "idle-leader-without-followers-counts",
@@ -116,8 +117,8 @@ func moveMutants() []*mutant {
 		{
 			name:    "goes-to-voters-whose-majority-may-be-down",
 			breaks:  "a group changes to a new set of voters only if a majority of them is up and has caught up",
-			changes: in("shardctrler/internal/topology/plan_replicas.go", "view.observedNode(m.Node).Alive && m.Lag >= 0 && m.Lag <= lagMax", "view.observedNode(m.Node).Alive && lagMax > 0"),
-			killers: by(topology, "TestANewMembershipNeedsACaughtUpMajority"),
+			changes: in("shardctrler/internal/planner/plan_replicas.go", "view.observedNode(m.Node).Alive && m.Lag >= 0 && m.Lag <= lagMax", "view.observedNode(m.Node).Alive && lagMax > 0"),
+			killers: by(planner, "TestANewMembershipNeedsACaughtUpMajority"),
 		},
 		{
 			name:    "taken-back-after-hand-off-by-a-timer",
@@ -252,9 +253,10 @@ func moveMutants() []*mutant {
 			killers: by(shardkv, "TestAnOldStateSendsNoClientAway"),
 		},
 		{
-			name:    "two-moves-of-a-shard-at-once",
-			breaks:  "a shard has at most one move at a time",
-			changes: in("shardctrler/internal/topology/moves.go", "if m, moving := d.moveOf(c.Shard); moving {", "if m, moving := d.moveOf(c.Shard); moving && m.Cancel {"),
+			name:   "two-moves-of-a-shard-at-once",
+			breaks: "a shard has at most one move at a time",
+			changes: in("shardctrler/internal/topology/moves.go",
+				"if m, moving := MoveOf(&d.State, c.Shard); moving {", "if m, moving := MoveOf(&d.State, c.Shard); moving && m.Cancel {"),
 			killers: by(topology, "TestOrderMove"),
 		},
 		{
@@ -267,13 +269,13 @@ func moveMutants() []*mutant {
 			name:    "decision-recorded-without-its-observations",
 			breaks:  "a recorded decision gives the same result when it is repeated",
 			changes: in("shardctrler/internal/topology/decision.go", "packScene(s, o.withoutUnusedLoads(planned))", "packScene(s, Observed{})"),
-			killers: byRapid(topology, "TestPlansInAnyHistory"),
+			killers: byRapid(planner, "TestPlansInAnyHistory"),
 		},
 		{
 			name:    "loads-taken-from-former-owners",
 			breaks:  "the load of a shard is measured at the group that serves it",
 			changes: in("shardctrler/internal/topology/loads.go", "uint64(l.Shard) >= uint64(len(shards)) || shards[l.Shard].Group != group", "uint64(l.Shard) >= uint64(len(shards))"),
-			killers: by(topology, "TestLoadsThatMoveNothing"),
+			killers: by(planner, "TestLoadsThatMoveNothing"),
 		},
 		{
 			name:    "membership-observed-uncommitted",
@@ -285,47 +287,46 @@ func moveMutants() []*mutant {
 			name:    "replica-id-reused",
 			breaks:  "a replica id is never reused",
 			changes: in("shardctrler/internal/topology/members.go", "\t\tg.LastReplica++\n\t\tmembers[i].Replica = g.LastReplica\n", "\t\tmembers[i].Replica = 1\n\t\tfor range assigned {\n\t\t\tmembers[i].Replica++\n\t\t}\n"),
-			killers: byRapid(topology, "TestPlansInAnyHistory"),
+			killers: byRapid(planner, "TestPlansInAnyHistory"),
 		},
 		{
 			name:    "learners-not-waited-for",
 			breaks:  "a replica becomes a voter only when it has the log",
-			changes: in("shardctrler/internal/topology/plan_replicas.go", "return !m.caughtUp() || m.Damaged || !view.isLive(m.Node) })", "return false })"),
-			killers: by(topology, "TestConfigGroupGrowsLearnersFirst"),
+			changes: in("shardctrler/internal/planner/plan_replicas.go", "return !isCaughtUp(m) || m.Damaged || !view.isLive(m.Node) })", "return false })"),
+			killers: by(planner, "TestConfigGroupGrowsLearnersFirst"),
 		},
 		{
 			name:   "silent-learner-given-up",
 			breaks: "the copy to a learner is not abandoned just because the learner's node is silent for a while",
-			changes: in("shardctrler/internal/topology/plan_replicas.go",
+			changes: in("shardctrler/internal/planner/plan_replicas.go",
 				"view.keepsReplicas(m.Node) && canStall", "false && canStall"),
-			killers: by("./shardctrler/internal/topology", "TestACopyOutlastsASilenceOfItsNode"),
+			killers: by("./shardctrler/internal/planner", "TestACopyOutlastsASilenceOfItsNode"),
 		},
 		{
-			name:   "leader-moves-during-a-copy",
-			breaks: "a leader keeps its leadership while a learner catches up, because it retains the log that the learner needs",
-			changes: in("shardctrler/internal/topology/plan_speed.go",
-				":= m.Learner && !m.caughtUp()", ":= false && !m.caughtUp()"),
-			killers: by("./shardctrler/internal/topology", "TestAGroupKeepsItsLeaderDuringACopy"),
+			name:    "leader-moves-during-a-copy",
+			breaks:  "a leader keeps its leadership while a learner catches up, because it retains the log that the learner needs",
+			changes: in("shardctrler/internal/planner/plan_speed.go", ":= m.Learner && !isCaughtUp(m)", ":= false && !isCaughtUp(m)"),
+			killers: by("./shardctrler/internal/planner", "TestAGroupKeepsItsLeaderDuringACopy"),
 		},
 		{
 			name:   "config-group-keeps-five-voters",
 			breaks: "the config group survives the loss of any zone if it could with three voters",
-			changes: in("shardctrler/internal/topology/plan_zones.go",
+			changes: in("shardctrler/internal/planner/plan_zones.go",
 				"else if survivesWithFewer &&", "else if false && survivesWithFewer &&"),
-			killers: by("./shardctrler/internal/topology", "TestTheConfigGroupSurvivesAnyZoneWithThreeVoters"),
+			killers: by("./shardctrler/internal/planner", "TestTheConfigGroupSurvivesAnyZoneWithThreeVoters"),
 		},
 		{
 			name:   "silent-zone-lets-the-config-group-grow",
 			breaks: "one zone does not get the majority of the config group just because other nodes are silent for a short time",
-			changes: in("shardctrler/internal/topology/plan_zones.go",
+			changes: in("shardctrler/internal/planner/plan_zones.go",
 				"if view.keepsReplicas(n.ID) {", "if view.isLive(n.ID) {"),
-			killers: by("./shardctrler/internal/topology", "TestTheConfigGroupSurvivesAnyZoneWithThreeVoters"),
+			killers: by("./shardctrler/internal/planner", "TestTheConfigGroupSurvivesAnyZoneWithThreeVoters"),
 		},
 		{
 			name:    "replaced-replicas-while-many-nodes-are-down",
 			breaks:  "if many nodes are down at once, no replicas are replaced",
 			changes: in("shardctrler/internal/topology/absences.go", "return down > max(1, all/3)", "return down > all"),
-			killers: by(topology, "TestNothingIsReplacedInALargeFailure"),
+			killers: by(planner, "TestNothingIsReplacedInALargeFailure"),
 		},
 	}
 }

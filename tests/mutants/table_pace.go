@@ -2,7 +2,7 @@ package main
 
 // paceMutants returns bugs in the pace of background work.
 func paceMutants() []*mutant {
-	const pace, topology = "./internal/base/pace", "./shardctrler/internal/topology"
+	const pace, planner = "./internal/base/pace", "./shardctrler/internal/planner"
 	return []*mutant{
 		{
 			name:    "pace-without-a-floor",
@@ -37,14 +37,14 @@ func paceMutants() []*mutant {
 		{
 			name:    "falling-pace-holds-moves",
 			breaks:  "a running move is held only for a more urgent one",
-			changes: in("shardctrler/internal/topology/queue_slots.go", "c.isRunning() && !s.nodes[end].startsBefore(c)", "false"),
-			killers: by(topology, "TestAFallingPaceHoldsMovesOnlyForMoreUrgentOnes"),
+			changes: in("shardctrler/internal/planner/queue_slots.go", "c.isRunning() && !s.nodes[end].startsBefore(c)", "false"),
+			killers: by(planner, "TestAFallingPaceHoldsMovesOnlyForMoreUrgentOnes"),
 		},
 		{
 			name:    "changing-pace-holds-moves-again",
 			breaks:  "a running move makes way only when a more urgent one starts",
-			changes: in("shardctrler/internal/topology/queue_slots.go", "!c.isRunning() && !moves.startsBefore(c)", "!moves.startsBefore(c)"),
-			killers: by(topology, "TestAPaceThatRisesAndFallsHoldsNoMoveAgain"),
+			changes: in("shardctrler/internal/planner/queue_slots.go", "!c.isRunning() && !moves.startsBefore(c)", "!moves.startsBefore(c)"),
+			killers: by(planner, "TestAPaceThatRisesAndFallsHoldsNoMoveAgain"),
 		},
 		{
 			name:    "catch-up-waits-for-a-paced-voter",

@@ -2,10 +2,14 @@ package topology
 
 import (
 	"slices"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
+
+// DownAfter is how long a node must be silent to count as down.
+const DownAfter = 5 * time.Second
 
 // Absence describes a node that is down.
 type Absence struct {
@@ -19,15 +23,15 @@ type Absence struct {
 
 // Absences returns the nodes that are down.
 func (s *State) Absences() (absences []Absence) {
-	willReplace := !s.tooManyDown()
+	willReplace := !TooManyDown(s)
 	for _, n := range s.Nodes {
 		if n.State != shardmap.NodeDown {
 			continue
 		}
 		a := Absence{Node: n.ID, Since: n.Since - DownAfter.Milliseconds()}
 		if willReplace && s.hasSpareNode(n.ID) {
-			m, _ := find(s.maintenances, n.ID)
-			a.ReplacedAt = max(m.until, a.Since+s.allowedSilence(n).Milliseconds())
+			m, _ := Find(s.maintenances, n.ID)
+			a.ReplacedAt = max(m.Until, a.Since+AllowedSilence(s, n).Milliseconds())
 		}
 		absences = append(absences, a)
 	}
@@ -37,29 +41,29 @@ func (s *State) Absences() (absences []Absence) {
 // hasSpareNode reports whether one of a node's groups could get a replica on another node that is up.
 func (s *State) hasSpareNode(id raft.NodeID) bool {
 	return slices.ContainsFunc(s.Groups, func(g Group) bool {
-		return hasMember(g, id) && slices.ContainsFunc(s.Nodes, func(n Node) bool { return n.State == shardmap.NodeUp && !hasMember(g, n.ID) })
+		return HasMember(g, id) && slices.ContainsFunc(s.Nodes, func(n Node) bool { return n.State == shardmap.NodeUp && !HasMember(g, n.ID) })
 	})
 }
 
-// hasMember reports whether a group has a replica on a node.
-func hasMember(g Group, id raft.NodeID) bool {
+// HasMember reports whether a group has a replica on a node.
+func HasMember(g Group, id raft.NodeID) bool {
 	return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == id })
 }
 
-// tooManyDown reports whether more than a third of the nodes, and at least two, are down. They then probably share a
+// TooManyDown reports whether more than a third of the nodes, and at least two, are down. They then probably share a
 // cause, such as the network, so nothing is replaced. An operator can remove nodes that are permanently lost.
 //
 // A node that is down and holds no data is left out of the count. Its replicas have already been replaced, and such old
 // failures must not add up to the limit. A replica of the config group is not counted as data, because it stays until
 // another node is free to take it. A node in maintenance counts as up, because the cause of its absence is known.
-func (s *State) tooManyDown() bool {
+func TooManyDown(s *State) bool {
 	down, others := 0, 0
 	for _, n := range s.Nodes {
 		switch {
 		case n.State == shardmap.NodeRemoved:
-		case n.State != shardmap.NodeDown || s.maintenances.has(n.ID):
+		case n.State != shardmap.NodeDown || s.maintenances.Has(n.ID):
 			others++
-		case s.holdsData(n.ID):
+		case HoldsData(s, n.ID):
 			down++
 		}
 	}
@@ -67,7 +71,7 @@ func (s *State) tooManyDown() bool {
 	return down > max(1, all/3)
 }
 
-// holdsData reports whether a node has a replica of a group other than the config group.
-func (s *State) holdsData(id raft.NodeID) bool {
-	return slices.ContainsFunc(s.Groups, func(g Group) bool { return g.ID != raft.ConfigGroup && hasMember(g, id) })
+// HoldsData reports whether a node has a replica of a group other than the config group.
+func HoldsData(s *State, id raft.NodeID) bool {
+	return slices.ContainsFunc(s.Groups, func(g Group) bool { return g.ID != raft.ConfigGroup && HasMember(g, id) })
 }

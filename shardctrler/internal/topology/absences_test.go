@@ -37,18 +37,3 @@ func TestAbsences(t *testing.T) {
 		}
 	}
 }
-
-// Nodes die one after the other, and nobody removes them. The data of each is still replaced, because the earlier
-// failures do not count toward tooManyDown. With five nodes, the dead ones keep their replicas of the config group.
-func TestRepairedFailuresDoNotAddUp(t *testing.T) {
-	for _, nodes := range []int{5, 9} {
-		f := newFleet(t, Init{Shards: 64, Replicas: 3, Groups: 6}, gb, machines(nodes, "a", 2 /* cores */, 100*gb))
-		for dead := raft.NodeID(nodes); dead > 3; dead-- {
-			f.silence(replaceAfterDefault, func(n Node) bool { return n.ID == dead })
-			f.settle()
-			if f.state.holdsData(dead) {
-				t.Fatalf("the replicas of node %d of %d are not replaced", dead, nodes)
-			}
-		}
-	}
-}

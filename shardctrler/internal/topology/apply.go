@@ -189,7 +189,7 @@ func (d *draft) commitOne(o Operation) error {
 			return err
 		}
 	}
-	o.At, o.Reason, o.Decision = d.Time, clip(o.Reason), d.decision
+	o.At, o.Reason, o.Decision = d.Time, Clip(o.Reason), d.decision
 	switch body := o.Body.(type) {
 	case CreateGroups:
 		return d.createGroups(o, body)

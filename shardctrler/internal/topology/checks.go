@@ -62,7 +62,7 @@ func (ReportDispute) tag() byte { return tagReportDispute }
 
 // Comparison returns the record of a group, which is empty before its first comparison.
 func (s *State) Comparison(group raft.GroupID) Comparison {
-	c, _ := find(s.Comparisons, group)
+	c, _ := Find(s.Comparisons, group)
 	c.Group = group
 	return c
 }

@@ -278,6 +278,6 @@ func (c *codec) reason(v *string) {
 		c.text(v)
 		return
 	}
-	truncated := clip(*v)
+	truncated := Clip(*v)
 	c.text(&truncated)
 }

@@ -9,15 +9,15 @@ import (
 // The planner knows about processor time from feature level 7 on. Before that, older nodes would look less busy than they
 // are. The fields are set by functions, because package shardctrler exports their types.
 
-// cost returns the microseconds of processor time that the shard's requests take in a second, at the replicas that answer
+// CostOf returns the microseconds of processor time that the shard's requests take in a second, at the replicas that answer
 // them. A write takes about its fixed cost again at each follower.
-func (l ShardLoad) cost() uint64 { return cost.Micros(l.Reads+l.Writes, l.Bytes, l.timedMicros) }
+func CostOf(l ShardLoad) uint64 { return cost.Micros(l.Reads+l.Writes, l.Bytes, l.timedMicros) }
 
 // SetCost sets the measured part of a shard's cost, and the part of the whole cost that followers bear. Both are in
 // microseconds a second.
 func SetCost(l *ShardLoad, timedMicros, followerCost uint64) {
 	l.timedMicros = timedMicros
-	l.followerCost = min(followerCost, l.cost())
+	l.followerCost = min(followerCost, CostOf(*l))
 }
 
 // SetBusy sets the processor time that a node uses, in thousandths of a core.
@@ -31,7 +31,7 @@ func (n ObservedNode) coresForLoad() float64 {
 	if share := n.hostShareMillicores; share > 0 {
 		return float64(min(share, cmp.Or(n.Millicores, share))) / 1000
 	}
-	return n.cores()
+	return CoresOf(n)
 }
 
 // costs writes or reads the processor times.

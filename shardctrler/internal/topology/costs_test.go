@@ -1,27 +1,26 @@
-package topology
+package topology_test
 
 import (
 	"reflect"
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topologytest"
 )
 
 func TestScenesKeepProcessorTimes(t *testing.T) {
-	s := *afterBringUp(t).state
+	s := *topologytest.AfterBringUp(t, planner.Plan).State
 	s.Level = protocol.Level7
-	loads := []ShardLoad{{Shard: 3, Reads: 2, timedMicros: 900, followerCost: 300}}
-	o := Observed{Nodes: []ObservedNode{{ID: 1, busyMillicores: 700, hostShareMillicores: 800}}, Groups: []ObservedGroup{{ID: 2, Loads: loads}}}
-	got, err := decodeScene(encodeScene(&s, o))
-	if err != nil || processorsOf(got.observed.Nodes[0]).limit != 800_000 || got.observed.Nodes[0].busyMillicores != 700 || !reflect.DeepEqual(got.observed.Groups[0].Loads, loads) {
-		t.Errorf("got %+v, %v; want %+v", got.observed, err, o)
-	}
-}
-
-func TestANodesOwnLimitCapsItsShareOfAHost(t *testing.T) {
-	for millicores, want := range map[uint64]int64{0: 1_500_000, 500: 500_000, 4000: 1_500_000} {
-		if got := processorsOf(ObservedNode{Cores: 1, Millicores: millicores, hostShareMillicores: 1500}).limit; got != want {
-			t.Errorf("with %d millicores the limit is %d, want %d", millicores, got, want)
-		}
+	loads := []topology.ShardLoad{{Shard: 3, Reads: 2}}
+	topology.SetCost(&loads[0], 900, 300)
+	o := topology.Observed{Nodes: []topology.ObservedNode{{ID: 1}}, Groups: []topology.ObservedGroup{{ID: 2, Loads: loads}}}
+	topology.SetBusy(&o.Nodes[0], 700)
+	topology.SetHostShare(&o.Nodes[0], 800)
+	got, err := topology.DecodeScene(topology.EncodeScene(&s, o))
+	if err != nil || topology.ProcessorsOf(got.Observed.Nodes[0]).Limit != 800_000 ||
+		!reflect.DeepEqual(got.Observed.Nodes, o.Nodes) || !reflect.DeepEqual(got.Observed.Groups[0].Loads, loads) {
+		t.Errorf("got %+v, %v; want %+v", got.Observed, err, o)
 	}
 }

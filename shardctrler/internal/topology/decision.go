@@ -1,9 +1,7 @@
 package topology
 
 import (
-	"fmt"
 	"hash/fnv"
-	"reflect"
 	"slices"
 )
 
@@ -64,51 +62,18 @@ func CommitPlan(s *State, o Observed, planned []Operation) Commit {
 	return Commit{Operations: planned, Applied: s.Applied, Scene: packScene(s, o.withoutUnusedLoads(planned))}
 }
 
+// ReplayDecision is planner.Replay, which this package cannot import. Package shardctrler sets it for [Decision.Replay].
+var ReplayDecision func(*Decision) (difference string, err error)
+
 // Replay makes the decision again from the stored inputs. It describes how the result differs from the stored decision,
-// or returns "" if they are the same. It does not compare reasons, because another release may word them differently.
-func (d *Decision) Replay() (difference string, err error) {
-	inputs, err := decodeScene(d.Scene)
-	if err != nil {
-		return "", err
-	}
-	if d.Order != nil {
-		return d.replayOrder(inputs)
-	}
-	planned := Plan(inputs.state, inputs.observed)
-	for i := range max(len(planned), len(d.Planned)) {
-		switch {
-		case i >= len(planned):
-			return fmt.Sprintf("operation %d of %d would not be planned: %s: %s", i+1, len(d.Planned), d.Planned[i].Body.Kind(), d.Planned[i].Reason), nil
-		case i >= len(d.Planned):
-			return fmt.Sprintf("another operation would be planned: %s: %s", planned[i].Body.Kind(), planned[i].Reason), nil
-		case !reflect.DeepEqual(planned[i].Body, d.Planned[i].Body):
-			return fmt.Sprintf("operation %d of %d was %s (%s) and is %s (%s)", i+1, len(d.Planned),
-				d.Planned[i].Body.Kind(), d.Planned[i].Reason, planned[i].Body.Kind(), planned[i].Reason), nil
-		}
-	}
-	return "", nil
-}
+// or returns "" if they are the same. It exists for the programs that reach it through package shardctrler.
+func (d *Decision) Replay() (difference string, err error) { return ReplayDecision(d) }
 
-func (d *Decision) replayOrder(inputs scene) (difference string, err error) {
-	c, err := DecodeCommand(d.Order)
-	if err != nil {
-		return "", err
-	}
-	after, answers, _ := apply(inputs.state, inputs.state.Applied+1, d.Time, []Command{c})
-	if refusal, ok := answers[0].(error); ok {
-		return fmt.Sprintf("the order would be refused: %v", refusal), nil
-	}
-	if digestOf(after) != d.Digest {
-		return "the order would lead to another state", nil
-	}
-	return "", nil
-}
-
-// digestOf hashes a state without its times, log indexes, event numbers and ended moves.
-func digestOf(s *State) uint64 {
+// DigestOf hashes a state without its times, log indexes, event numbers and ended moves.
+func DigestOf(s *State) uint64 {
 	stripped := *s
 	stripped.Applied, stripped.Revision, stripped.Time, stripped.LastEvent, stripped.LastDecision = 0, 0, 0, 0, 0
-	stripped.Moves = without(s.Moves, func(m Move) bool { return !m.Active() })
+	stripped.Moves = Without(s.Moves, func(m Move) bool { return !m.Active() })
 	h := fnv.New64a()
 	h.Write(encodeScene(&stripped, Observed{}))
 	return h.Sum64()
@@ -132,7 +97,7 @@ func (d *draft) applyOrder(c Command, applyCommand func() any) any {
 	}
 	d.beginOldestMoves()
 	editHolds(d).tidy()
-	decision.Digest = digestOf(&d.State)
+	decision.Digest = DigestOf(&d.State)
 	if sceneBefore == nil {
 		sceneBefore = encodeScene(d.base, Observed{})
 	}
@@ -147,7 +112,7 @@ func (d *draft) applyOrder(c Command, applyCommand func() any) any {
 func withClippedReasons(operations []Operation) []Operation {
 	copies := slices.Clone(operations)
 	for i := range copies {
-		copies[i].Reason = clip(copies[i].Reason)
+		copies[i].Reason = Clip(copies[i].Reason)
 	}
 	return copies
 }
@@ -166,6 +131,3 @@ func (d *draft) addDecision(decision Decision) {
 		removeOldest(d, &d.Decisions)
 	}
 }
-
-// findDecision returns the decision with the given ID, or false if it is not stored.
-func (s *State) findDecision(id DecisionID) (Decision, bool) { return find(s.Decisions, id) }

@@ -7,9 +7,9 @@
 // Everything here is a pure function: no clock, no goroutine, no network.
 //
 //	State + log entry ──ApplyEntry──▶ new State, results, changed records
-//	State + Observed  ──Plan────────▶ operations, each with its reason
 //
-// The leader of the config group calls Plan with what it observes of the cluster and
+// Package planner decides what should change. It imports this package, which must not import it.
+// The leader of the config group calls planner.Plan with what it observes of the cluster and
 // commits the operations to the log. Package shardctrler then has them carried out
 // and reports the outcome with more commands.
 //
@@ -37,12 +37,11 @@
 //   - The Birth of a new group gives it its first shards. The group is then born.
 //   - The epoch of a group numbers its memberships. The generation of a shard grows whenever another group serves it.
 //   - A copy is the move of a shard, or a new replica. A copy is held while its nodes are told to stop it, and to keep
-//     what they have copied.
+//     what they have copied; see [Holds].
 //   - A pinned shard stays in the group to which an operator has moved it, and a pinned replica on its node.
-//   - A held copy is a move or a new replica that has begun, and must wait; see [Holds]. A spared shard stays in its
-//     group for a while, because an operator has cancelled its move.
+//   - A spared shard stays in its group for a while, because an operator has cancelled its move.
 //   - A slow or distant node needs far longer than other voters to reach a majority, so they lead; see speed.go.
-//   - A hot node or group has been near its limit for some time (strain.go, utilization.go). A relief takes work off it.
+//   - A hot node or group has been near its limit for some time (strain.go, processors.go). A relief takes work off it.
 //     A critical node is so near its limit that its leaders leave sooner.
 //   - A node that keeps failing is on probation: the planner avoids it. If it keeps failing for long, it is unfit,
 //     and its replicas move to other nodes.
@@ -56,7 +55,7 @@
 //     Nodes of neighbouring releases share one config group, so any change to the stored
 //     result of an entry needs a new feature level, even a change to the text of an
 //     event: see levels.go. TestRecordsOfARelease checks this.
-//   - Applying an entry builds no planner. If it needs one of the planner's rules, it has a frozen copy: see order_zones.go.
+//   - If applying an entry needs one of the planner's rules, it has a frozen copy: see order_zones.go.
 //   - A published State is never modified.
 //   - An operation has an ID in the log before anything is sent. IDs only grow. An operation names the membership
 //     epoch or the shard generation that it was planned for, and is refused if that is outdated. So every step can
@@ -75,37 +74,41 @@
 //   - The config group grows from 1 to 3 and from 3 to 5 voters: learners first, then
 //     one joint step. It shrinks only if an operator drains or removes nodes.
 //
-// # The planner
+// # What is frozen
 //
-// A plan first builds an index of the cluster (layout.go), with the size of each shard (sizes.go) and the room
-// on each disk (disks.go). Then each step decides one thing:
+// Everything that ApplyEntry, Restore, the codecs or State.Map reach is frozen: a change to its result needs a new feature
+// level. That includes the limits, texts and queries that the planner shares, such as [BalanceShards], [ReassignsMax]
+// and [BestLeaders]. The map is not stored, but one revision must have the same content on nodes of all releases.
 //
-//	plan_regroup.go   how many groups there are
-//	plan_separate.go  whether each shard gets its own group
-//	plan_replicas.go  which learners become voters, and which replicas a group has too many
-//	queue.go          which copies of shards and replicas run; below feature level 6, see plan_moves_level5.go
-//	plan_zones.go     which replicas move to another zone
-//	plan_orders.go    which replicas move, or stay, because an operator has said so
-//	plan_leaderzone.go which replicas move into the zone for leaders
-//	plan_spread.go    which replicas move to an emptier disk
-//	plan_leaders.go   which nodes lead
-//	plan_load_leaders.go which leaders leave a hot node
-//	plan_load.go      which shards leave a hot node or group, from feature level 7 on
-//	plan_bytes.go     which shards leave a large group
+// The rest may change in any release, because its results are at most proposed or shown:
 //
-// All steps avoid nodes that keep failing; see plan_probation.go. For damaged replicas, see plan_damage.go. For
-// nodes that restart, see plan_restarts.go, and for those without a zone, zoning.go. neighbours.go keeps ranges of
-// hash slots together. No step reacts to the small differences that a later step causes, so planning converges.
+//   - the thresholds and rules with which [Observed] is filled in: strain.go, processors.go, costs.go. Its encoding is frozen;
+//   - when nodes count as down or absent: absences.go, [AllowedSilence];
+//   - the functions that prepare a command, such as [Rebuild], [MembershipCommands] and State.PlanRemake.
 //
-// A release may plan differently from earlier ones, if it proposes only operations that the cluster's feature level
-// knows. So each check of a level in the planner says what needs that level.
+// Programs reach most exported types through the aliases of package shardctrler, and with them every exported method and
+// field. So what the planner needs of those types is exported as a function, such as [NodeOf].
 //
 // # Where to add things
 //
-// A new command needs a type in command.go, a tag in codec_command.go and a case in apply.go. Earlier releases stop
-// at a tag that they do not know, so a new command may be proposed only once State.Has reports the feature level
-// that introduces it. A new operation needs the same in operation.go, codec_command.go and apply.go, and a planner
-// step in plan.go. A history must draw each new command, operation and setting: see released_test.go.
+// Earlier releases stop at a tag that they do not know. So a new command or operation may be proposed only once State.Has
+// reports the feature level that introduces it; see levels.go.
+//
+// A new command needs:
+//
+//   - a type, in command.go or in the file of its subject;
+//   - a tag and its fields in codec_command.go, and a line under Encoding below;
+//   - a case in apply.go, unless it is a goalOrder (order_shards.go);
+//   - an example in everyCommand (codec_test.go), and a draw in the history of the level that is not released yet: see
+//     released_test.go;
+//   - if it is an order: a case in IsOrder (users.go), one in receipts.go if it has a result, and its explanation in
+//     package planner.
+//
+// A new operation needs a type in operation.go, a tag in codec_command.go, its cases in apply.go, a line under Encoding
+// and a draw. If it stays pending, check recover.go. Package planner lists what else it needs.
+//
+// A new record needs a kind and its cases in records.go, a place in scene.go if decisions depend on it, a line under
+// Encoding, and its key in export_test.go. A new setting belongs in settings.go, and needs a draw too.
 //
 // # Encoding
 //

@@ -140,7 +140,7 @@ func remove[T storedElement, ID ~uint64](d *draft, s *[]T, id ID) {
 
 // removeIfPresent is like remove, but touches no record if there is no such element.
 func removeIfPresent[T storedElement, ID ~uint64](d *draft, s *[]T, id ID) {
-	if _, exists := find(*s, id); exists {
+	if _, exists := Find(*s, id); exists {
 		remove(d, s, id)
 	}
 }
@@ -201,9 +201,9 @@ func (d *draft) addConfig(reason string, owners []raft.GroupID, pinned []shardma
 		d.addEvent(NoteEffect{}.Kind(), "cluster", fmt.Sprintf("config %d was replaced before it was known what it brought", previous.Num))
 	}
 	pinned = carryPins(d, owners, pinned)
-	c := Config{Num: d.Config().Num + 1, Created: d.Time, Reason: clip(reason), Owners: owners, Pinned: pinned}
+	c := Config{Num: d.Config().Num + 1, Created: d.Time, Reason: Clip(reason), Owners: owners, Pinned: pinned}
 	c.Balancing = d.Config().Balancing
-	for _, g := range d.dataGroups() {
+	for _, g := range DataGroups(&d.State) {
 		cg := ConfigGroup{ID: g.ID}
 		for _, m := range g.Members {
 			cg.Nodes = append(cg.Nodes, m.Node)
@@ -228,7 +228,7 @@ func configsKept(shards int) int {
 // config group was recovered from before its first config. The new config then has no owners either.
 func (s *State) ownersForNewConfig() []raft.GroupID {
 	if s.Has(protocol.Level2) {
-		return s.owners()
+		return Owners(s)
 	}
 	return s.Config().Owners
 }
@@ -280,7 +280,7 @@ func (d *draft) addPending(o Operation) {
 	o = d.withID(o)
 	d.putOperation(o)
 	id, _ := o.Group()
-	d.addOperationEvent(o, o.Body.Kind(), subjectGroup(id), o.Reason)
+	d.addOperationEvent(o, o.Body.Kind(), SubjectGroup(id), o.Reason)
 }
 
 // putOperation adds a pending operation or replaces it.
@@ -294,5 +294,5 @@ func (d *draft) endOperation(o Operation, done bool, detail string) {
 	if !done {
 		kind = o.Body.Kind() + "-refused"
 	}
-	d.addOperationEvent(o, kind, subjectGroup(id), detail)
+	d.addOperationEvent(o, kind, SubjectGroup(id), detail)
 }

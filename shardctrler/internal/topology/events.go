@@ -11,10 +11,10 @@ import (
 // EventID numbers the event log.
 type EventID uint64
 
-// These are the limits of the stored events. Below feature level 7, eventsMax applies to all of them. From then on,
+// These are the limits of the stored events. Below feature level 7, EventsMax applies to all of them. From then on,
 // orders and clears have their own. Changing one needs a new feature level.
 const (
-	eventsMax      = 2_048
+	EventsMax      = 2_048
 	orderEventsMax = 1_024
 	clearEventsMax = 512
 	// repetitionsKept is how many events of one kind or range do not count as a flood.
@@ -74,7 +74,7 @@ func (d *draft) addOperationEvent(o Operation, kind, subject, text string) {
 }
 
 func (d *draft) addMoveEvent(m Move, kind, text string) {
-	d.appendEvent(Event{Kind: kind, Subject: subjectShard(m.Shard), Operation: m.ID, Decision: m.Decision,
+	d.appendEvent(Event{Kind: kind, Subject: SubjectShard(m.Shard), Operation: m.ID, Decision: m.Decision,
 		Reason: fmt.Sprintf("move %d from group %d to group %d: %s", m.ID, m.From, m.To, text)})
 }
 
@@ -82,12 +82,12 @@ func (d *draft) addMoveEvent(m Move, kind, text string) {
 func (d *draft) appendEvent(e Event) {
 	d.LastEvent++
 	d.touchMeta()
-	e.ID, e.Reason = d.LastEvent, clip(e.Reason)
+	e.ID, e.Reason = d.LastEvent, Clip(e.Reason)
 	if e.clear == nil {
 		e.Time, e.User, e.host = d.Time, d.author, d.authorHost
 	}
 	put(d, &d.Events, e)
-	if len(d.Events) > eventsMax && !d.Has(protocol.Level7) {
+	if len(d.Events) > EventsMax && !d.Has(protocol.Level7) {
 		removeOldest(d, &d.Events)
 	}
 }
@@ -106,7 +106,7 @@ func trimEvents(d *draft) {
 		}
 	}
 	isSurplus := make(map[EventID]bool)
-	for _, e := range slices.Concat(own[:max(0, len(own)-eventsMax)], surplusOf(orders, orderEventsMax), surplusOf(cleared, clearEventsMax)) {
+	for _, e := range slices.Concat(own[:max(0, len(own)-EventsMax)], surplusOf(orders, orderEventsMax), surplusOf(cleared, clearEventsMax)) {
 		isSurplus[e.ID] = true
 		d.touched[e.key()] = true
 	}

@@ -63,10 +63,10 @@ type ReportFindings struct {
 func (ReportFindings) tag() byte { return tagReportFindings }
 
 func (d *draft) reportFindings(c ReportFindings) {
-	if n, known := d.node(c.Node); !known || n.State == shardmap.NodeRemoved {
+	if n, known := NodeOf(&d.State, c.Node); !known || n.State == shardmap.NodeRemoved {
 		return
 	}
-	j, _ := find(d.Journals, c.Node)
+	j, _ := Find(d.Journals, c.Node)
 	if j.Node == 0 || d.Time < j.Since || d.Time-j.Since >= findingWindow.Milliseconds() {
 		j = Journal{Node: c.Node, Number: j.Number, Since: d.Time}
 	}
@@ -78,7 +78,7 @@ func (d *draft) reportFindings(c ReportFindings) {
 		j.Events++
 		put(d, &d.Journals, j)
 		f.Time = min(f.Time, d.Time)
-		f.Text = strings.ToValidUTF8(clip(f.Text), "")
+		f.Text = strings.ToValidUTF8(Clip(f.Text), "")
 		d.countFinding(f)
 		if f.Group == raft.ConfigGroup && f.Kind == FindingDifferent {
 			d.resendMap()
@@ -87,7 +87,7 @@ func (d *draft) reportFindings(c ReportFindings) {
 		case j.Events <= findingEvents:
 			d.addEvent(f.Kind, f.subject(), f.Text)
 		case j.Events == findingEvents+1:
-			d.addEvent("many-findings", subjectNode(c.Node), "for some hours, its further findings appear only in its log and in the status")
+			d.addEvent("many-findings", SubjectNode(c.Node), "for some hours, its further findings appear only in its log and in the status")
 		}
 	}
 }
@@ -104,9 +104,9 @@ func (d *draft) resendMap() {
 
 func (f Finding) subject() string {
 	if f.Node == 0 {
-		return subjectGroup(f.Group)
+		return SubjectGroup(f.Group)
 	}
-	return subjectNode(f.Node)
+	return SubjectNode(f.Node)
 }
 
 func (d *draft) countFinding(f Finding) {

@@ -49,10 +49,10 @@ func (d *draft) createGroup(g NewGroup, initial bool) raft.GroupID {
 
 // checkCreate refuses a CreateGroups if there are groups already, or if it does not match the policy.
 func (d *draft) checkCreate(c CreateGroups) error {
-	if len(d.dataGroups()) > 0 || len(d.Configs) > 0 {
+	if len(DataGroups(&d.State)) > 0 || len(d.Configs) > 0 {
 		return Stalef("the first groups exist already")
 	}
-	if uint64(len(c.Groups)) != d.Policy.Groups || len(c.Owners) != len(d.Shards) || len(c.Groups) >= groupsMax {
+	if uint64(len(c.Groups)) != d.Policy.Groups || len(c.Owners) != len(d.Shards) || len(c.Groups) >= GroupsMax {
 		return Invalidf("%d groups for %d shards: the policy is %d for %d", len(c.Groups), len(c.Owners), d.Policy.Groups, len(d.Shards))
 	}
 	for _, g := range c.Groups {
@@ -76,7 +76,7 @@ func (s *State) checkNewGroup(g NewGroup) error {
 		return Invalidf("node %d cannot lead a group of nodes %v", g.Preferred, g.Nodes)
 	}
 	for i, id := range g.Nodes {
-		n, ok := s.node(id)
+		n, ok := NodeOf(s, id)
 		if !ok || n.State != shardmap.NodeUp {
 			return Stalef("node %d is not up any more", id)
 		}
@@ -99,8 +99,8 @@ func (d *draft) commitBirth(o Operation, b Birth) error {
 	return nil
 }
 
-// groupsAddedMax limits the groups of one AddGroups.
-const groupsAddedMax = 256
+// GroupsAddedMax limits the groups of one AddGroups.
+const GroupsAddedMax = 256
 
 func (d *draft) addGroups(c AddGroups) (Added, error) {
 	if len(d.Configs) == 0 {
@@ -109,10 +109,10 @@ func (d *draft) addGroups(c AddGroups) (Added, error) {
 	if current := d.Config().Num; c.Config != 0 && c.Config != current {
 		return Added{}, Stalef("the request was made for config %d, and the cluster is at config %d: the groups may exist already, see `flotilla group list`", c.Config, current)
 	}
-	if len(c.Groups) == 0 || len(c.Groups) > groupsAddedMax {
-		return Added{}, Invalidf("%d groups: want 1 to %d at once", len(c.Groups), groupsAddedMax)
+	if len(c.Groups) == 0 || len(c.Groups) > GroupsAddedMax {
+		return Added{}, Invalidf("%d groups: want 1 to %d at once", len(c.Groups), GroupsAddedMax)
 	}
-	if serving := len(d.servingGroups()); serving+len(c.Groups) > len(d.Shards) || len(d.Groups)+len(c.Groups) > groupsMax {
+	if serving := len(ServingGroups(&d.State)); serving+len(c.Groups) > len(d.Shards) || len(d.Groups)+len(c.Groups) > GroupsMax {
 		return Added{}, Invalidf("%d groups and %d more are too many for %d shards", serving, len(c.Groups), len(d.Shards))
 	}
 	for _, g := range c.Groups {
@@ -130,25 +130,9 @@ func (d *draft) addGroups(c AddGroups) (Added, error) {
 	added.Config = d.Config().Num
 	for _, id := range added.Groups {
 		g, _ := d.Group(id)
-		d.addEvent("add-group", subjectGroup(id), fmt.Sprintf("%s: replicas %s", reason, membersText(g.Members)))
+		d.addEvent("add-group", SubjectGroup(id), fmt.Sprintf("%s: replicas %s", reason, MembersText(g.Members)))
 	}
 	return added, nil
-}
-
-// AddGroupsCommand returns the command that adds n groups on the emptiest live nodes. When the command is applied, it is refused
-// unless the given config number is still the latest. The config number 0 skips that check.
-func AddGroupsCommand(s *State, observed Observed, n int, config shardmap.ConfigNum) (Command, error) {
-	p := newPlanner(s, observed)
-	if want := int(s.Policy.Replicas); len(p.liveCandidates) < want {
-		if len(s.maintenances) > 0 {
-			return nil, Stalef("%d nodes are up and not in maintenance, and a group needs %d", len(p.liveCandidates), want)
-		}
-		return nil, Stalef("%d nodes are up, and a group needs %d: add nodes first", len(p.liveCandidates), want)
-	}
-	if n <= 0 || n > groupsAddedMax {
-		return nil, Invalidf("%d groups: want 1 to %d at once", n, groupsAddedMax)
-	}
-	return AddGroups{Groups: p.placeGroups(n), Config: config}, nil
 }
 
 func (d *draft) removeGroup(c RemoveGroup) (Left, error) {
@@ -157,11 +141,11 @@ func (d *draft) removeGroup(c RemoveGroup) (Left, error) {
 	case c.Group == raft.ConfigGroup:
 		return Left{}, Invalidf("group %d is the config group and cannot be removed", c.Group)
 	case !ok:
-		return Left{}, Invalidf("there is no group %d; the groups are %s", c.Group, groupsText(d.dataGroups()))
+		return Left{}, Invalidf("there is no group %d; the groups are %s", c.Group, GroupsText(DataGroups(&d.State)))
 	case g.Leaving:
 		// This is a retry. The first response may have been lost.
 		return Left{Config: d.Config().Num}, nil
-	case len(d.servingGroups()) == 1:
+	case len(ServingGroups(&d.State)) == 1:
 		return Left{}, Invalidf("group %d is the last group that takes shards: add another one first with `flotilla group add`", c.Group)
 	}
 	d.turnOffAutoGroups()
@@ -169,7 +153,7 @@ func (d *draft) removeGroup(c RemoveGroup) (Left, error) {
 	d.putGroup(g)
 	reason := fmt.Sprintf("an operator removes group %d", c.Group)
 	d.rebalance(reason)
-	d.addEvent("remove-group", subjectGroup(c.Group), fmt.Sprintf("%s: its %d shards go to others", reason, len(d.ShardsOf(c.Group))))
+	d.addEvent("remove-group", SubjectGroup(c.Group), fmt.Sprintf("%s: its %d shards go to others", reason, len(d.ShardsOf(c.Group))))
 	return Left{Config: d.Config().Num}, nil
 }
 
@@ -179,12 +163,12 @@ func (d *draft) rebalance(reason string) { d.rebalanceFrom(d.ownersForNewConfig(
 
 // rebalanceFrom is like rebalance, but starts from the given owners instead of those in the config.
 func (d *draft) rebalanceFrom(owners []raft.GroupID, reason string) {
-	groups := d.servingGroups()
+	groups := ServingGroups(&d.State)
 	owners = d.earlierPins.fallBack(&d.State, owners, groups)
 	pinned := slices.DeleteFunc(slices.Clone(d.Config().Pinned), func(s shardmap.ShardID) bool {
 		return !slices.Contains(groups, owners[s])
 	})
-	d.addConfig(reason, balanceShards(owners, pinned, groups), pinned)
+	d.addConfig(reason, BalanceShards(owners, pinned, groups), pinned)
 	d.Configs[len(d.Configs)-1].Balancing = false
 }
 
@@ -209,6 +193,6 @@ func (d *draft) destroyGroup(o Operation, b DestroyGroup) error {
 		d.removeDoubt(b.Group)
 	}
 	d.deleteGroup(b.Group)
-	d.addOperationEvent(d.withID(o), b.Kind(), subjectGroup(b.Group), o.Reason)
+	d.addOperationEvent(d.withID(o), b.Kind(), SubjectGroup(b.Group), o.Reason)
 	return nil
 }

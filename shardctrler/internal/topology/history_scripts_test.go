@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"encoding/binary"
 	"fmt"
 	"hash/fnv"
 	"slices"
@@ -298,7 +299,11 @@ func scriptOfZones(s *script) {
 				n.Since = last + 5_000 + near(0, 60_000)
 			}
 			if h.intN(6) == 0 {
-				state.maintenances = append(state.maintenances, maintenance{node: n.ID, until: 3 * since})
+				// The type of this record has another name in release 0.7.0.
+				value := binary.AppendVarint(binary.AppendUvarint([]byte{recordVersion}, uint64(n.ID)), 3*since)
+				if err := state.load(recordKey{recordMaintenance, uint64(n.ID)}.encode(), value); err != nil {
+					s.t.Fatal(err)
+				}
 			}
 			if h.intN(2) == 0 {
 				g.Members = append(g.Members, shardmap.Member{Replica: raft.ReplicaID(n.ID), Node: n.ID, Learner: h.intN(6) == 0})

@@ -60,8 +60,8 @@ func (h *Holds) HasReplica(key raft.ReplicaKey) bool {
 // CancelsDrain reports whether the copies for the drain of a node are cancelled.
 func (h *Holds) CancelsDrain(node raft.NodeID) bool { return slices.Contains(h.Drains, node) }
 
-// endCancellation ends what CancelAllMoves has begun.
-func (h *Holds) endCancellation() {
+// EndCancellation ends what CancelAllMoves has begun.
+func EndCancellation(h *Holds) {
 	h.Cancellation = shardmap.Period{}
 	h.Drains = nil
 	h.CancelsMoreReplicas = false
@@ -87,8 +87,8 @@ func (h *Holds) isZero() bool {
 	return !h.Pause.IsOn() && !h.Cancellation.IsOn() && len(h.Spared)+len(h.Moves)+len(h.Replicas) == 0
 }
 
-// fixedShards returns the shards that the planner must not reassign, sorted: the pinned ones and the spared ones.
-func (h *Holds) fixedShards(pinned []shardmap.ShardID) []shardmap.ShardID {
+// FixedShards returns the shards that the planner must not reassign, sorted: the pinned ones and the spared ones.
+func FixedShards(h *Holds, pinned []shardmap.ShardID) []shardmap.ShardID {
 	if len(h.Spared) == 0 {
 		return pinned
 	}
@@ -102,13 +102,13 @@ func (h *Holds) fixedShards(pinned []shardmap.ShardID) []shardmap.ShardID {
 
 // spare keeps the planner from reassigning a shard until the given time.
 func (h *Holds) spare(shard shardmap.ShardID, until int64) {
-	h.Spared = append(without(h.Spared, func(s SparedShard) bool { return s.Shard == shard }), SparedShard{shard, until})
+	h.Spared = append(Without(h.Spared, func(s SparedShard) bool { return s.Shard == shard }), SparedShard{shard, until})
 	slices.SortFunc(h.Spared, func(a, b SparedShard) int { return cmp.Compare(a.Shard, b.Shard) })
 }
 
 // markMove sets or clears the mark of a move.
 func (h *Holds) markMove(id OperationID, held bool) {
-	h.Moves = without(h.Moves, func(other OperationID) bool { return other == id })
+	h.Moves = Without(h.Moves, func(other OperationID) bool { return other == id })
 	if held {
 		h.Moves = append(h.Moves, id)
 		slices.Sort(h.Moves)
@@ -117,7 +117,7 @@ func (h *Holds) markMove(id OperationID, held bool) {
 
 // markReplica sets or clears the mark of a learner.
 func (h *Holds) markReplica(key raft.ReplicaKey, held bool) {
-	h.Replicas = without(h.Replicas, func(other raft.ReplicaKey) bool { return other == key })
+	h.Replicas = Without(h.Replicas, func(other raft.ReplicaKey) bool { return other == key })
 	if held {
 		h.Replicas = append(h.Replicas, key)
 		slices.SortFunc(h.Replicas, compareReplicaKeys)
@@ -127,16 +127,16 @@ func (h *Holds) markReplica(key raft.ReplicaKey, held bool) {
 // dropEnded forgets the copies and drains that have ended in the given state, and reports whether there were any.
 func (h *Holds) dropEnded(s *State) bool {
 	before := len(h.Moves) + len(h.Replicas) + len(h.Drains)
-	h.Moves = without(h.Moves, func(id OperationID) bool {
+	h.Moves = Without(h.Moves, func(id OperationID) bool {
 		m, known := s.Move(id)
 		return !known || !m.Active()
 	})
-	h.Replicas = without(h.Replicas, func(key raft.ReplicaKey) bool {
+	h.Replicas = Without(h.Replicas, func(key raft.ReplicaKey) bool {
 		_, isLearner := learnerOf(s.Groups, key)
 		return !isLearner
 	})
-	h.Drains = without(h.Drains, func(id raft.NodeID) bool {
-		n, _ := s.node(id)
+	h.Drains = Without(h.Drains, func(id raft.NodeID) bool {
+		n, _ := NodeOf(s, id)
 		return !n.Drain || n.State == shardmap.NodeRemoved
 	})
 	return len(h.Moves)+len(h.Replicas)+len(h.Drains) < before
@@ -167,7 +167,7 @@ func (h *Holds) forMap() shardmap.Holds {
 
 // learnerOf finds a learner among the groups, which must be sorted by ID.
 func learnerOf(groups []Group, key raft.ReplicaKey) (shardmap.Member, bool) {
-	g, _ := find(groups, key.Group)
+	g, _ := Find(groups, key.Group)
 	i := slices.IndexFunc(g.Members, func(m shardmap.Member) bool { return m.Replica == key.Replica && m.Learner })
 	if i < 0 {
 		return shardmap.Member{}, false
@@ -179,8 +179,8 @@ func compareReplicaKeys(a, b raft.ReplicaKey) int {
 	return cmp.Or(cmp.Compare(a.Group, b.Group), cmp.Compare(a.Replica, b.Replica))
 }
 
-// without returns a new slice with the elements of s that do not match, or nil if there are none.
-func without[T any](s []T, matches func(T) bool) (rest []T) {
+// Without returns a new slice with the elements of s that do not match, or nil if there are none.
+func Without[T any](s []T, matches func(T) bool) (rest []T) {
 	for _, v := range s {
 		if !matches(v) {
 			rest = append(rest, v)
@@ -216,13 +216,13 @@ func (b HoldCopies) applyTo(h *Holds, s *State) (changed []Event) {
 	for _, id := range b.Moves {
 		if m, known := s.Move(id); known && m.Active() && m.Begun && h.HasMove(id) != b.Held {
 			h.markMove(id, b.Held)
-			changed = append(changed, Event{Subject: subjectShard(m.Shard), Reason: fmt.Sprintf("move %d", id)})
+			changed = append(changed, Event{Subject: SubjectShard(m.Shard), Reason: fmt.Sprintf("move %d", id)})
 		}
 	}
 	for _, key := range b.Replicas {
 		if m, isLearner := learnerOf(s.Groups, key); isLearner && h.HasReplica(key) != b.Held {
 			h.markReplica(key, b.Held)
-			changed = append(changed, Event{Subject: subjectGroup(key.Group), Reason: fmt.Sprintf("the copy to node %d", m.Node)})
+			changed = append(changed, Event{Subject: SubjectGroup(key.Group), Reason: fmt.Sprintf("the copy to node %d", m.Node)})
 		}
 	}
 	return changed

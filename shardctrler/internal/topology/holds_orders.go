@@ -136,10 +136,10 @@ func (h *holdsDraft) expire(now int64) {
 		h.d.addEvent("resume-moves", "cluster", "the time of the pause is up")
 	}
 	if isOver(h.Cancellation.Until) {
-		h.endCancellation()
+		EndCancellation(&h.Holds)
 		h.d.addEvent("resume-moves", "cluster", "the time of the cancellation is up: the planner may order its copies again")
 	}
-	h.Spared = without(h.Spared, func(s SparedShard) bool { return isOver(s.Until) })
+	h.Spared = Without(h.Spared, func(s SparedShard) bool { return isOver(s.Until) })
 	h.save()
 }
 
@@ -193,7 +193,7 @@ func (h *holdsDraft) withdrawBalancing() {
 // removed.
 func (h *holdsDraft) withdrawMoves(reason string, destination func(shardmap.ShardID, Move) raft.GroupID) (count int) {
 	d := h.d
-	owners, moving, missing := slices.Clone(d.owners()), d.MovingShards(), d.missingShards()
+	owners, moving, missing := slices.Clone(Owners(&d.State)), d.MovingShards(), MissingShards(&d.State)
 	losesPin := make(map[shardmap.ShardID]bool)
 	for i := range owners {
 		shard := shardmap.ShardID(i)
@@ -218,7 +218,7 @@ func (h *holdsDraft) withdrawMoves(reason string, destination func(shardmap.Shar
 		}
 	}
 	if count > 0 {
-		d.addConfig(reason, owners, without(d.Config().Pinned, func(s shardmap.ShardID) bool { return losesPin[s] }))
+		d.addConfig(reason, owners, Without(d.Config().Pinned, func(s shardmap.ShardID) bool { return losesPin[s] }))
 	}
 	return count
 }
@@ -228,7 +228,7 @@ func (h *holdsDraft) keepGroup(g Group, reason string) {
 	if g.Leaving {
 		g.Leaving = false
 		h.d.putGroup(g)
-		h.d.addEvent("keep-group", subjectGroup(g.ID), reason+": the group is no longer removed")
+		h.d.addEvent("keep-group", SubjectGroup(g.ID), reason+": the group is no longer removed")
 	}
 }
 
@@ -243,9 +243,9 @@ func (h *holdsDraft) spareShard(shard shardmap.ShardID) {
 // renewDrain lets the copies of a cancelled drain run, because an operator has ordered that drain again.
 func (h *holdsDraft) renewDrain(node raft.NodeID) {
 	if h.CancelsDrain(node) {
-		h.Drains = without(h.Drains, func(id raft.NodeID) bool { return id == node })
+		h.Drains = Without(h.Drains, func(id raft.NodeID) bool { return id == node })
 		h.save()
-		h.d.addEvent("resume-moves", subjectNode(node), "an operator orders the cancelled drain again")
+		h.d.addEvent("resume-moves", SubjectNode(node), "an operator orders the cancelled drain again")
 	}
 }
 
@@ -305,12 +305,4 @@ func (h *holdsDraft) clocksSetBack(aheadMs int64) {
 		h.setBack(h.d.Time, aheadMs)
 		h.save()
 	}
-}
-
-// holdOrderText formats a PauseMoves or a CancelAllMoves as the command line that gives it.
-func holdOrderText(command string, length time.Duration) string {
-	if length == 0 {
-		return command
-	}
-	return fmt.Sprintf("%s --for %v", command, length)
 }

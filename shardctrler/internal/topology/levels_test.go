@@ -1,8 +1,6 @@
-package topology
+package topology_test
 
 import (
-	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -12,115 +10,82 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topologytest"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // applyAt applies a command with a time stamp.
-func (r *testCluster) applyAt(stamp time.Duration, c Command) any {
-	r.index++
-	next, answers, _ := apply(r.state, r.index, stamp.Milliseconds(), []Command{c})
-	r.state = next
+func applyAt(r *topologytest.Cluster, stamp time.Duration, c topology.Command) any {
+	r.Index++
+	next, answers := topology.Apply(r.State, r.Index, stamp.Milliseconds(), []topology.Command{c})
+	r.State = next
 	return answers[0]
 }
 
-// restored returns the state as a node has it after a restart, or after it has received a snapshot.
-func (r *testCluster) restored(t testing.TB) *State {
+// restoredState returns the state as a node has it after a restart, or after it has received a snapshot.
+func restoredState(r *topologytest.Cluster, t testing.TB) *topology.State {
 	t.Helper()
 	records := newMemoryRecords()
-	for _, key := range recordKeysOf(r.state) {
-		if value, ok := r.state.record(key); ok {
-			records.Set(key.encode(), value)
+	for _, key := range topology.RecordKeysOf(r.State) {
+		if value, ok := r.State.Record(key); ok {
+			records.Set(key.Encode(), value)
 		}
 	}
-	s, err := Restore(records)
+	s, err := topology.Restore(records)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return s
 }
 
-func recordKeysOf(s *State) []recordKey {
-	keys := []recordKey{{kind: recordMeta}, {kind: recordLost}, {kind: recordLevel}, {kind: recordHolds}, {kind: recordEarlierPins}}
-	for _, n := range s.Nodes {
-		keys = append(keys, recordKey{recordNode, uint64(n.ID)})
-	}
-	for _, g := range s.Groups {
-		keys = append(keys, recordKey{recordGroup, uint64(g.ID)})
-	}
-	for page := range (len(s.Shards) + shardsPerPage - 1) / shardsPerPage {
-		keys = append(keys, recordKey{recordShards, uint64(page)})
-	}
-	for _, c := range s.Configs {
-		keys = append(keys, recordKey{recordConfig, uint64(c.Num)})
-	}
-	for _, m := range s.Moves {
-		keys = append(keys, recordKey{recordMove, uint64(m.ID)})
-	}
-	for _, doubt := range s.Doubts {
-		keys = append(keys, recordKey{recordDoubt, uint64(doubt.Group)})
-	}
-	return keys
-}
-
 func TestRaiseLevel(t *testing.T) {
-	r := afterBringUp(t)
-	revision, nodes := r.state.Revision, []raft.NodeID{1, 2, 3, 4}
-	if m := r.state.Map(); r.state.FeatureLevel() != 1 || m.Level > 1 {
-		t.Fatalf("a cluster of the first release has level %d, in the map %d", r.state.FeatureLevel(), m.Level)
+	r := topologytest.AfterBringUp(t, planner.Plan)
+	revision, nodes := r.State.Revision, []raft.NodeID{1, 2, 3, 4}
+	if m := r.State.Map(); r.State.FeatureLevel() != 1 || m.Level > 1 {
+		t.Fatalf("a cluster of the first release has level %d, in the map %d", r.State.FeatureLevel(), m.Level)
 	}
-	if _, stored := r.state.record(recordKey{kind: recordLevel}); stored {
+	if _, stored := r.State.Record(topology.KeyOfKind(topology.RecordLevel)); stored {
 		t.Error("level 1 has a record: nodes of the first release cannot read it")
 	}
-	r.wantRefusal(t, RaiseLevel{Level: 2, Nodes: nodes[:3]}, "node 4 (d)")
-	r.wantRefusal(t, RaiseLevel{Level: 1, Nodes: nodes}, "already")
-	if r.state.Has(protocol.Level2) || r.state.Revision != revision {
+	r.WantRefusal(t, topology.RaiseLevel{Level: 2, Nodes: nodes[:3]}, "node 4 (d)")
+	r.WantRefusal(t, topology.RaiseLevel{Level: 1, Nodes: nodes}, "already")
+	if r.State.Has(protocol.Level2) || r.State.Revision != revision {
 		t.Fatal("a refused command had an effect")
 	}
-	r.mustApply(t, RaiseLevel{Level: 2, Nodes: nodes, By: "the operator"})
-	r.wantRefusal(t, RaiseLevel{Level: 2, Nodes: nodes}, "already")
-	if m := r.state.Map(); m.Level != 2 || m.Revision <= uint64(revision) {
+	r.MustApply(t, topology.RaiseLevel{Level: 2, Nodes: nodes, By: "the operator"})
+	r.WantRefusal(t, topology.RaiseLevel{Level: 2, Nodes: nodes}, "already")
+	if m := r.State.Map(); m.Level != 2 || m.Revision <= uint64(revision) {
 		t.Errorf("the map has level %d in revision %d, before it was %d", m.Level, m.Revision, revision)
 	}
-	if e := r.state.Events[len(r.state.Events)-1]; e.Kind != "raise-level" || !strings.Contains(e.Reason, "from feature level 1 to 2, by the operator") {
+	if e := r.State.Events[len(r.State.Events)-1]; e.Kind != "raise-level" || !strings.Contains(e.Reason, "from feature level 1 to 2, by the operator") {
 		t.Errorf("the last event is %+v, want a raise-level event that names the levels and the operator", e)
 	}
-	if got := r.restored(t); got.Level != 2 {
+	if got := restoredState(r, t); got.Level != 2 {
 		t.Errorf("after a restart the level is %d", got.Level)
 	}
-	if _, err := CheckExplained(r.state, allUp(r.state), 0); err != nil {
+	if _, err := planner.CheckExplained(r.State, topologytest.AllUp(r.State), 0); err != nil {
 		t.Error(err)
 	}
 }
 
 // A removed node does not block an upgrade, because it can no longer be asked.
 func TestARemovedNodeDoesNotCount(t *testing.T) {
-	r := afterBringUp(t)
-	r.mustApply(t, Register{Registration: registrationOf("e")})
-	r.wantRefusal(t, RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}}, "node 5 (e)")
-	r.mustApply(t, RemoveNode{Node: 5})
-	r.mustApply(t, RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}})
+	r := topologytest.AfterBringUp(t, planner.Plan)
+	r.MustApply(t, topology.Register{Registration: topologytest.RegistrationOf("e")})
+	r.WantRefusal(t, topology.RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}}, "node 5 (e)")
+	r.MustApply(t, topology.RemoveNode{Node: 5})
+	r.MustApply(t, topology.RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}})
 }
 
 func TestAClusterCanBeginAtALevel(t *testing.T) {
-	r := newTestCluster()
-	c := initCommand(16 /* shards */, 3 /* replicas */, 2 /* groups */)
+	r := topologytest.NewCluster()
+	c := topologytest.InitCommand(16 /* shards */, 3 /* replicas */, 2 /* groups */)
 	c.Level = 2
-	r.mustApply(t, c)
-	if r.state.FeatureLevel() != 2 || r.restored(t).Level != 2 {
-		t.Errorf("it begins at %d, after a restart at %d", r.state.FeatureLevel(), r.restored(t).Level)
-	}
-}
-
-// A node that a dry run adds supports the level of the cluster.
-func TestForeseeANodeAtEachLevel(t *testing.T) {
-	r := afterBringUp(t)
-	for _, raise := range []Command{nil, RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}}} {
-		if raise != nil {
-			r.mustApply(t, raise)
-		}
-		if _, err := Foresee(t.Context().Err, r.state, allUp(r.state), WhatIf{Add: []string{"z"}}); err != nil {
-			t.Errorf("at level %d, a dry run that adds a node failed: %v", r.state.FeatureLevel(), err)
-		}
+	r.MustApply(t, c)
+	if r.State.FeatureLevel() != 2 || restoredState(r, t).Level != 2 {
+		t.Errorf("it begins at %d, after a restart at %d", r.State.FeatureLevel(), restoredState(r, t).Level)
 	}
 }
 
@@ -128,25 +93,25 @@ func TestForeseeANodeAtEachLevel(t *testing.T) {
 // nodes with attempts to raise the level. The leader's survey of the members and its proposal are separate steps.
 func TestNoOldNodeAtALevel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		r := newTestCluster()
-		r.apply(initCommand(16 /* shards */, 3 /* replicas */, 2 /* groups */))
+		r := topologytest.NewCluster()
+		r.Apply(topologytest.InitCommand(16 /* shards */, 3 /* replicas */, 2 /* groups */))
 		// isOldRelease records whether each node, by random ID, currently runs an old release.
 		isOldRelease := make(map[string]bool)
 		// surveyed holds the members at the leader's last survey. It is nil if one of them was old.
 		var surveyed []raft.NodeID
 		// unproposed holds the registrations that have been checked but not yet proposed.
-		var unproposed []Register
+		var unproposed []topology.Register
 		for range rapid.IntRange(1, 40).Draw(t, "steps") {
 			switch rapid.IntRange(0, 4).Draw(t, "step") {
 			case 0:
 				// A node starts with any release, and the leader checks it.
-				c := Register{Registration: registrationOf(rapid.SampledFrom([]string{"b", "c", "d", "e"}).Draw(t, "name"))}
+				c := topology.Register{Registration: topologytest.RegistrationOf(rapid.SampledFrom([]string{"b", "c", "d", "e"}).Draw(t, "name"))}
 				isOld := rapid.Bool().Draw(t, "old")
-				if r.state.Has(protocol.Level2) {
+				if r.State.Has(protocol.Level2) {
 					c.Highest = map[bool]uint32{true: 1, false: 2}[isOld]
 				}
-				if _, _, err := r.state.CheckRegister(c); err == nil {
-					if _, known := r.state.byRandomID(c.RandomID); known && isOld && surveyed != nil {
+				if _, _, err := r.State.CheckRegister(c); err == nil {
+					if _, known := r.State.ByRandomID(c.RandomID); known && isOld && surveyed != nil {
 						// The survey has marked the node's files with the new level, so an old build cannot open them.
 						continue
 					}
@@ -155,13 +120,13 @@ func TestNoOldNodeAtALevel(t *testing.T) {
 				}
 			case 1, 2:
 				if len(unproposed) > 0 {
-					r.apply(unproposed[0])
+					r.Apply(unproposed[0])
 					unproposed = unproposed[1:]
 				}
 			case 3:
 				// The leader asks all members for their levels, and has them mark their files with the new one.
 				surveyed = nil
-				for _, n := range r.state.Nodes {
+				for _, n := range r.State.Nodes {
 					if isOldRelease[n.RandomID] {
 						surveyed = nil
 						break
@@ -170,11 +135,11 @@ func TestNoOldNodeAtALevel(t *testing.T) {
 				}
 			case 4:
 				if surveyed != nil {
-					r.apply(RaiseLevel{Level: 2, Nodes: surveyed})
+					r.Apply(topology.RaiseLevel{Level: 2, Nodes: surveyed})
 				}
 			}
-			for _, n := range r.state.Nodes {
-				if r.state.Has(protocol.Level2) && isOldRelease[n.RandomID] {
+			for _, n := range r.State.Nodes {
+				if r.State.Has(protocol.Level2) && isOldRelease[n.RandomID] {
 					t.Fatalf("node %s is a member at level 2, and does not support it", n.Name)
 				}
 			}
@@ -186,33 +151,33 @@ func TestNoOldNodeAtALevel(t *testing.T) {
 func TestTimeFollowsClocksBack(t *testing.T) {
 	const ahead = 2 * time.Hour
 	for level := uint32(1); level <= 2; level++ {
-		r := afterBringUp(t)
+		r := topologytest.AfterBringUp(t, planner.Plan)
 		if level == 2 {
-			r.mustApply(t, RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}})
+			r.MustApply(t, topology.RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}})
 		}
-		now := time.Duration(r.state.Time) * time.Millisecond
-		r.applyAt(now+ahead, Commit{Operations: []Operation{{Body: SetNodeState{3, shardmap.NodeDown}}}})
-		if n, _ := r.state.node(3); n.State != shardmap.NodeDown {
+		now := time.Duration(r.State.Time) * time.Millisecond
+		applyAt(r, now+ahead, topology.Commit{Operations: []topology.Operation{{Body: topology.SetNodeState{Node: 3, State: shardmap.NodeDown}}}})
+		if n, _ := topology.NodeOf(r.State, 3); n.State != shardmap.NodeDown {
 			t.Fatalf("node 3 is %+v, want it down", n)
 		}
-		r.applyAt(now+ahead-500*time.Millisecond, Prefer{Group: 2, Node: 2})
-		if r.state.Time != (now + ahead).Milliseconds() {
+		applyAt(r, now+ahead-500*time.Millisecond, topology.Prefer{Group: 2, Node: 2})
+		if r.State.Time != (now + ahead).Milliseconds() {
 			t.Errorf("level %d: the clock of another leader set the time back", level)
 		}
-		events := len(r.state.Events)
-		r.applyAt(now+time.Second, Finish{})
-		n, _ := r.state.node(3)
+		events := len(r.State.Events)
+		applyAt(r, now+time.Second, topology.Finish{})
+		n, _ := topology.NodeOf(r.State, 3)
 		if level == 1 {
-			if r.state.Time != (now+ahead).Milliseconds() || len(r.state.Events) != events {
+			if r.State.Time != (now+ahead).Milliseconds() || len(r.State.Events) != events {
 				t.Error("at level 1 the time ran backwards")
 			}
 			continue
 		}
 		want := (now + time.Second).Milliseconds()
-		if r.state.Time != want || n.Since != want {
-			t.Errorf("the time is %d and node 3 is down since %d, want %d", r.state.Time, n.Since, want)
+		if r.State.Time != want || n.Since != want {
+			t.Errorf("the time is %d and node 3 is down since %d, want %d", r.State.Time, n.Since, want)
 		}
-		if e := r.state.Events[len(r.state.Events)-1]; e.Kind != "clocks-set-back" || !strings.Contains(e.Reason, "1h59m59s") {
+		if e := r.State.Events[len(r.State.Events)-1]; e.Kind != "clocks-set-back" || !strings.Contains(e.Reason, "1h59m59s") {
 			t.Errorf("the last event is %+v, want a clocks-set-back event with the difference", e)
 		}
 	}
@@ -220,21 +185,21 @@ func TestTimeFollowsClocksBack(t *testing.T) {
 
 // After the clocks are set back, no time lies in the future, and no move has a negative duration.
 func TestMovesWhenClocksAreSetBack(t *testing.T) {
-	r := afterBringUp(t)
-	r.mustApply(t, RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}})
-	now := time.Duration(r.state.Time) * time.Millisecond
-	assignment := r.state.Shards[0]
+	r := topologytest.AfterBringUp(t, planner.Plan)
+	r.MustApply(t, topology.RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}})
+	now := time.Duration(r.State.Time) * time.Millisecond
+	assignment := r.State.Shards[0]
 	to := raft.GroupID(2 + 3 - assignment.Group)
-	ordered, ok := r.applyAt(now+time.Hour, OrderMove{Shard: 0, To: to}).(Ordered)
+	ordered, ok := applyAt(r, now+time.Hour, topology.OrderMove{Shard: 0, To: to}).(topology.Ordered)
 	if !ok || ordered.Move == 0 {
 		t.Fatalf("the move was not ordered: %+v", ordered)
 	}
-	r.applyAt(now+time.Minute, ReportMove{Move: ordered.Move, State: MoveDone, Bytes: 1})
-	m, _ := r.state.Move(ordered.Move)
-	if m.State != MoveDone || m.Started > m.Ended || m.Turn > m.Ended || m.Ended > r.state.Time {
-		t.Errorf("at the time %d the move is %+v, want it done, with its times in order and none in the future", r.state.Time, m)
+	applyAt(r, now+time.Minute, topology.ReportMove{Move: ordered.Move, State: topology.MoveDone, Bytes: 1})
+	m, _ := r.State.Move(ordered.Move)
+	if m.State != topology.MoveDone || m.Started > m.Ended || m.Turn > m.Ended || m.Ended > r.State.Time {
+		t.Errorf("at the time %d the move is %+v, want it done, with its times in order and none in the future", r.State.Time, m)
 	}
-	if _, err := CheckExplained(r.state, allUp(r.state), 0); err != nil {
+	if _, err := planner.CheckExplained(r.State, topologytest.AllUp(r.State), 0); err != nil {
 		t.Error(err)
 	}
 }
@@ -243,116 +208,79 @@ func TestMovesWhenClocksAreSetBack(t *testing.T) {
 func TestRecoveredFromBeforeTheFirstConfig(t *testing.T) {
 	for _, raiseWhen := range []string{"never", "at first", "at last"} {
 		t.Run("level 2 "+raiseWhen, func(t *testing.T) {
-			r := newTestCluster()
-			r.mustApply(t, initCommand(16 /* shards */, 1 /* replicas */, 2 /* groups */))
-			raiseCmd := RaiseLevel{Level: 2, Nodes: []raft.NodeID{1}}
+			r := topologytest.NewCluster()
+			r.MustApply(t, topologytest.InitCommand(16 /* shards */, 1 /* replicas */, 2 /* groups */))
+			raiseCmd := topology.RaiseLevel{Level: 2, Nodes: []raft.NodeID{1}}
 			if raiseWhen == "at first" {
-				r.mustApply(t, raiseCmd)
+				r.MustApply(t, raiseCmd)
 			}
-			r.mustApply(t, TakeOver{ClusterID: "new", From: "cluster"})
-			firstGroup := raft.GroupID(r.state.Lost.Groups.After + 1)
+			r.MustApply(t, topology.TakeOver{ClusterID: "new", From: "cluster"})
+			firstGroup := raft.GroupID(r.State.Lost.Groups.After + 1)
 			for i := range raft.GroupID(2) {
-				r.mustApply(t, AdoptGroup{Group: firstGroup + i, Epoch: 1, Members: []shardmap.Member{{Replica: 1, Node: 1}}})
+				r.MustApply(t, topology.AdoptGroup{Group: firstGroup + i, Epoch: 1, Members: []shardmap.Member{{Replica: 1, Node: 1}}})
 			}
-			r.mustApply(t, RemoveGroup{Group: firstGroup})
-			Plan(r.state, allUp(r.state))
-			r.state = r.restored(t)
+			r.MustApply(t, topology.RemoveGroup{Group: firstGroup})
+			planner.Plan(r.State, topologytest.AllUp(r.State))
+			r.State = restoredState(r, t)
 			for _, shard := range []shardmap.ShardID{0, 15} {
-				if _, err := ExplainShard(r.state, allUp(r.state), shard); err != nil {
+				if _, err := planner.ExplainShard(r.State, topologytest.AllUp(r.State), shard); err != nil {
 					t.Error(err)
 				}
-				r.apply(OrderMove{Shard: shard, To: firstGroup + 1})
+				r.Apply(topology.OrderMove{Shard: shard, To: firstGroup + 1})
 			}
-			r.apply(AddGroups{Groups: []NewGroup{{Nodes: []raft.NodeID{1}}}})
+			r.Apply(topology.AddGroups{Groups: []topology.NewGroup{{Nodes: []raft.NodeID{1}}}})
 			if raiseWhen == "never" {
 				return
 			}
 			if raiseWhen == "at last" {
-				r.mustApply(t, raiseCmd)
+				r.MustApply(t, raiseCmd)
 			}
-			r.settle(t, firstGroup)
-			for i, assignment := range r.state.Shards {
-				if owner := r.state.Config().Owners[i]; assignment.Group != owner || assignment.Group == firstGroup {
+			settleCluster(r, t, firstGroup)
+			for i, assignment := range r.State.Shards {
+				if owner := r.State.Config().Owners[i]; assignment.Group != owner || assignment.Group == firstGroup {
 					t.Errorf("shard %d is at group %d and assigned to %d", i, assignment.Group, owner)
 				}
 			}
-			if _, exists := r.state.Group(firstGroup); exists {
+			if _, exists := r.State.Group(firstGroup); exists {
 				t.Error("the group was never removed")
 			}
 		})
 	}
 }
 
-// settle carries out plans until nothing is left to plan. The two adopted groups hold alternate shards.
-func (r *testCluster) settle(t *testing.T, firstGroup raft.GroupID) {
+// settleCluster carries out plans until nothing is left to plan. The two adopted groups hold alternate shards.
+func settleCluster(r *topologytest.Cluster, t *testing.T, firstGroup raft.GroupID) {
 	t.Helper()
 	for range 200 {
-		for _, o := range slices.Clone(r.state.Operations) {
+		for _, o := range slices.Clone(r.State.Operations) {
 			switch b := o.Body.(type) {
-			case Settle:
-				report := ReportShards{Operation: o.ID, Epoch: 1}
-				for i, assignment := range r.state.Shards {
+			case topology.Settle:
+				report := topology.ReportShards{Operation: o.ID, Epoch: 1}
+				for i, assignment := range r.State.Shards {
 					isFirstOwner := assignment.Group == 0 && firstGroup+raft.GroupID(i%2) == b.Group
 					if assignment.Group == b.Group || isFirstOwner {
-						report.Shards = append(report.Shards, Claim{Shard: shardmap.ShardID(i), Generation: max(1, assignment.Generation), Serves: true})
+						report.Shards = append(report.Shards, topology.Claim{Shard: shardmap.ShardID(i), Generation: max(1, assignment.Generation), Serves: true})
 					}
 				}
-				r.mustApply(t, report)
-			case ChangeMembership:
-				r.mustApply(t, Observe{Group: b.Group, Epoch: b.Epoch + 1, Members: b.Members})
+				r.MustApply(t, report)
+			case topology.ChangeMembership:
+				r.MustApply(t, topology.Observe{Group: b.Group, Epoch: b.Epoch + 1, Members: b.Members})
 			default:
-				r.mustApply(t, Finish{Operation: o.ID, Done: true})
+				r.MustApply(t, topology.Finish{Operation: o.ID, Done: true})
 			}
 		}
-		for _, m := range r.state.MovesUnderWay() {
-			r.mustApply(t, ReportMove{Move: m.ID, State: MoveDone, Bytes: -1})
+		for _, m := range r.State.MovesUnderWay() {
+			r.MustApply(t, topology.ReportMove{Move: m.ID, State: topology.MoveDone, Bytes: -1})
 		}
-		observed := allUp(r.state)
+		observed := topologytest.AllUp(r.State)
 		for i := range observed.Groups {
 			observed.Groups[i].Leader = 1
 		}
-		planned := Plan(r.state, observed)
-		if len(planned) == 0 && len(r.state.Operations) == 0 && len(r.state.MovingShards()) == 0 {
+		planned := planner.Plan(r.State, observed)
+		if len(planned) == 0 && len(r.State.Operations) == 0 && len(r.State.MovingShards()) == 0 {
 			return
 		}
-		r.mustApply(t, Commit{Operations: planned})
+		r.MustApply(t, topology.Commit{Operations: planned})
 	}
 	t.Fatal("planning does not converge")
-}
-
-// Data of a newer release must not be called "malformed", or an operator would delete good data.
-func TestNewerIsNotDamaged(t *testing.T) {
-	withTag := func(tag byte) []byte { return []byte{commandVersion, tag, 1, 2, 3} }
-	operation := EncodeCommand(Commit{Operations: []Operation{{Body: Settle{Group: 1}}}})
-	operation[lastIndexOf(operation, tagSettle)] = 200
-	for what, b := range map[string][]byte{"a command": withTag(100), "the last tag": withTag(255), "a version": {commandVersion + 1, 1}, "an operation": operation} {
-		_, err := DecodeCommand(b)
-		if !errors.Is(err, raft.ErrNewerVersion) || strings.Contains(fmt.Sprint(err), "malformed") {
-			t.Errorf("decoding %s of a newer release returned %v, want ErrNewerVersion", what, err)
-		}
-	}
-	s := new(State)
-	for what, err := range map[string]error{
-		"a record":          s.load(recordKey{kind: 'Z'}.encode(), []byte{recordVersion, 1}),
-		"a record's format": s.load(recordKey{kind: recordMeta}.encode(), []byte{recordVersion + 1, 1}),
-	} {
-		if !errors.Is(err, raft.ErrNewerVersion) || strings.Contains(fmt.Sprint(err), "malformed") {
-			t.Errorf("loading %s of a newer release returned %v, want ErrNewerVersion", what, err)
-		}
-	}
-	for what, b := range map[string][]byte{"no tag": withTag(0), "an old version": {commandVersion - 1, 1}, "a cut command": withTag(tagCommit)[:2]} {
-		if _, err := DecodeCommand(b); !errors.Is(err, errMalformed) || errors.Is(err, raft.ErrNewerVersion) {
-			t.Errorf("decoding a command with %s returned %v, want errMalformed", what, err)
-		}
-	}
-}
-
-// lastIndexOf returns the index of the last occurrence of a byte, or -1.
-func lastIndexOf(b []byte, value byte) int {
-	for i := len(b) - 1; i >= 0; i-- {
-		if b[i] == value {
-			return i
-		}
-	}
-	return -1
 }

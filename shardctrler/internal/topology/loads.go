@@ -9,11 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// servedLoad returns the total load of the shards that a group serves.
-func servedLoad(s *State, g ObservedGroup) uint64 {
-	g.Loads = servedShardLoads(s.Shards, g.ID, g.Loads)
-	return g.totalLoad()
-}
+// ReassignsMax limits the shards of one Reassign. Further shards follow in a later plan.
+const ReassignsMax = 256
 
 // ShardLoad is the smoothed load that clients put on a shard, per second.
 type ShardLoad struct {
@@ -28,20 +25,9 @@ type ShardLoad struct {
 	timedMicros, followerCost uint64
 }
 
-// total combines the operations and the bytes into one number.
-func (l ShardLoad) total() uint64 { return shardmap.Load(l.Reads, l.Writes, l.Bytes) }
-
-// totalLoad is the load of all reported shards.
-func (g ObservedGroup) totalLoad() (sum uint64) {
-	for _, l := range g.Loads {
-		sum += l.total()
-	}
-	return sum
-}
-
-// servedShardLoads returns the loads of the shards that a group serves. A group also reports loads of other shards:
+// ServedShardLoads returns the loads of the shards that a group serves. A group also reports loads of other shards:
 // after a move, clients keep sending requests to the old group for a while.
-func servedShardLoads(shards []shardmap.Assignment, group raft.GroupID, loads []ShardLoad) []ShardLoad {
+func ServedShardLoads(shards []shardmap.Assignment, group raft.GroupID, loads []ShardLoad) []ShardLoad {
 	return slices.DeleteFunc(slices.Clone(loads), func(l ShardLoad) bool {
 		return uint64(l.Shard) >= uint64(len(shards)) || shards[l.Shard].Group != group
 	})
@@ -53,10 +39,10 @@ func (d *draft) reassign(o Operation, r Reassign) error {
 	if r.Config != config.Num {
 		return Stalef("it was planned for config %d, and it is %d", r.Config, config.Num)
 	}
-	if len(r.Shards) == 0 || len(r.Shards) > reassignsMax {
-		return Invalidf("%d shards to be reassigned: it must be 1 to %d", len(r.Shards), reassignsMax)
+	if len(r.Shards) == 0 || len(r.Shards) > ReassignsMax {
+		return Invalidf("%d shards to be reassigned: it must be 1 to %d", len(r.Shards), ReassignsMax)
 	}
-	owners, err := d.ownersAfter(r.Shards, d.servingGroups())
+	owners, err := d.ownersAfter(r.Shards, ServingGroups(&d.State))
 	if err != nil {
 		return err
 	}
@@ -77,9 +63,4 @@ func (d *draft) noteEffect(o Operation, n NoteEffect) error {
 	put(d, &d.Configs, config)
 	d.addOperationEvent(d.withID(o), n.Kind(), "cluster", o.Reason)
 	return nil
-}
-
-// loadText formats a load for a message.
-func loadText(l ShardLoad) string {
-	return fmt.Sprintf("%d, from %d reads, %d writes and %d bytes a second", l.total(), l.Reads, l.Writes, l.Bytes)
 }

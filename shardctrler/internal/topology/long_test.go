@@ -1,113 +1,14 @@
 //go:build long
 
-package topology
+package topology_test
 
-import (
-	"flag"
-	"fmt"
-	"maps"
-	"slices"
-	"testing"
-	"time"
+import "testing"
 
-	"github.com/flotilla-kv/flotilla/raft"
-)
+// The following tests repeat the property tests with more cases.
 
-// The following tests repeat the property tests with more cases. The quick targets of the Makefile limit the number of
-// cases, and the long target does not.
-
-func TestLongRestoredEqualsApplied(t *testing.T)         { TestRestoredEqualsApplied(t) }
-func TestLongDrawnCommandsRoundTrip(t *testing.T)        { TestDrawnCommandsRoundTrip(t) }
-func TestLongAConfigGroupThatWentBack(t *testing.T)      { TestAConfigGroupThatWentBack(t) }
-func TestLongNoOldNodeAtALevel(t *testing.T)             { TestNoOldNodeAtALevel(t) }
-func TestLongMovesInAnyOrder(t *testing.T)               { TestMovesInAnyOrder(t) }
-func TestLongGroupsArePlacedWell(t *testing.T)           { TestGroupsArePlacedWell(t) }
-func TestLongShardsAreBalanced(t *testing.T)             { TestShardsAreBalanced(t) }
-func TestLongPlansInAnyHistory(t *testing.T)             { TestPlansInAnyHistory(t) }
-func TestLongForesee(t *testing.T)                       { TestForesee(t) }
-func TestLongAddingANodeCopiesNothingTwice(t *testing.T) { TestAddingANodeCopiesNothingTwice(t) }
-func TestLongCrashReplayAndSnapshot(t *testing.T)        { TestCrashReplayAndSnapshot(t) }
-
-func TestLongAYearOf200Nodes(t *testing.T) {
-	for seed := range uint64(3) {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			t.Parallel()
-			simulateYear(t, seed, 200, 16384)
-		})
-	}
-}
-
-func TestLongYearsOfSmallClusters(t *testing.T) {
-	for seed := range uint64(40) {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			t.Parallel()
-			simulateYear(t, 100+seed, 8+int(seed), 1024)
-		})
-	}
-}
-
-// At each cluster size, all nodes store and lead about the same amount. That holds after growing, after changing the
-// number of replicas, and after shrinking.
-func TestLongClustersOfAnySizeAreEven(t *testing.T) {
-	for n := 15; n <= 48; n++ {
-		all := machines(n+9, "abc", 2 /* cores */, 100*gb)
-		f := newFleet(t, autoGroups(1024 /* shards */), 10*gb, all[:3])
-		f.join(all[3:n]...)
-		f.settle()
-		f.checkEven(fmt.Sprint(n, " nodes"))
-		for _, replicas := range []uint64{5, 3} {
-			f.mustOrder(Set{Name: SettingReplicas, Number: replicas})
-			f.settle()
-			f.checkEven(fmt.Sprint(n, " nodes with ", replicas, " replicas"))
-		}
-		f.join(all[n:]...)
-		f.settle()
-		f.shrinkTo(raft.NodeID(n))
-		f.checkEven(fmt.Sprint("down to ", n, " nodes"))
-	}
-}
-
-func TestLongTheQueueInAnyHistory(t *testing.T) { queueInHistories(t, 0, 500) }
-
-func TestLongMaintenanceInAnyHistory(t *testing.T) { maintenanceInHistories(t, 500) }
-
-func TestLongMixedZonesComeToRest(t *testing.T) { mixZones(t, 100) }
-
-// The cluster grows to 150 nodes and 15 TiB. Each node has 16 cores and adds an equal part of the data.
-func TestLongTheDefaultShardsReach150Nodes(t *testing.T) {
-	const bytesPerNode = 15 << 40 / 150
-	all := machines(150, "abc", 16 /* cores */, 500*gb)
-	f := newFleet(t, autoGroups(1024 /* shards */), 30*bytesPerNode, all[:30])
-	var largest int64
-	for _, nodes := range []int{60, 66, 99, 150} {
-		f.join(all[len(f.state.Nodes):nodes]...)
-		copies := f.settleAndCountCopies()
-		f.resize(int64(nodes) * bytesPerNode)
-		f.settle()
-		largest = slices.Max(slices.Collect(maps.Values(f.groupBytes())))
-		t.Logf("%d nodes: %d groups of up to %d GiB; stored within %.0f %%, led within %.0f %%; copied %.2f times", nodes,
-			len(f.state.dataGroups()), largest/gb, 100*f.largestDeviation(f.storedBytes()), 100*f.largestDeviation(f.ledBytes()), copies)
-	}
-	f.checkEven("at the end")
-	if largest > bytesPerGroup || len(f.notes.Advice)+len(f.notes.Warnings) > 0 {
-		t.Errorf("the largest group has %d GiB, and the planner's notes are %+v; want at most bytesPerGroup and no notes", largest/gb, f.notes)
-	}
-}
-
-func TestLongASteadyLoadComesToRest(t *testing.T) { restUnderSteadyLoads(t, 600) }
-
-var weekSeed = flag.Uint64("week-seed", 0, "the seed of the load in TestLongAWeekOf50Nodes")
-
-func TestLongAWeekOf50Nodes(t *testing.T) {
-	// These are the results of release 0.6.0 with seed 0.
-	before := tally{movedBytes: 14_867 * gb, transfers: 3_219, nodeOverload: 33*time.Minute + 10*time.Second, groupOverload: 15*time.Hour + 44*time.Minute}
-	after := simulateWorkdays(t, *weekSeed, 50 /* nodes */, 7*oneDay)
-	compareWorkdays(t, before, after)
-	if after.transfers > before.transfers/2 {
-		t.Error("more than half as many leaders have changed")
-	}
-	// That release prevented some overloads of groups by chance, because it moved shards before any limit was near.
-	if after.groupOverload > before.groupOverload*5/4 {
-		t.Error("groups were overloaded for much longer")
-	}
-}
+func TestLongRestoredEqualsApplied(t *testing.T)  { TestRestoredEqualsApplied(t) }
+func TestLongDrawnCommandsRoundTrip(t *testing.T) { TestDrawnCommandsRoundTrip(t) }
+func TestLongNoOldNodeAtALevel(t *testing.T)      { TestNoOldNodeAtALevel(t) }
+func TestLongMovesInAnyOrder(t *testing.T)        { TestMovesInAnyOrder(t) }
+func TestLongShardsAreBalanced(t *testing.T)      { TestShardsAreBalanced(t) }
+func TestLongCrashReplayAndSnapshot(t *testing.T) { TestCrashReplayAndSnapshot(t) }

@@ -13,30 +13,37 @@ import (
 )
 
 // This file begins and ends the maintenance of nodes, which needs feature level 7. The rules that protect majorities
-// are in maintenance_quorum.go, and those of the planner in plan_maintenance.go.
+// are in maintenance_quorum.go, and those of the planner in planner/plan_maintenance.go.
 
 // ErrMaintenanceNeedsLevel7 refuses a MaintainNode below feature level 7.
 var ErrMaintenanceNeedsLevel7 = Stalef("maintenance needs feature level 7: upgrade all nodes, and run flotilla upgrade finish")
 
-// maintenance is a time in which an operator may stop a node at any moment. It lasts until a log entry ends it.
-type maintenance struct {
-	node raft.NodeID
-	// until is in Unix milliseconds.
-	until int64
+// Maintenance is a time in which an operator may stop a node at any moment. It lasts until a log entry ends it.
+type Maintenance struct {
+	Node raft.NodeID
+	// Until is in Unix milliseconds.
+	Until int64
 }
 
-func (m maintenance) key() recordKey { return recordKey{recordMaintenance, uint64(m.node)} }
+func (m Maintenance) key() recordKey { return recordKey{recordMaintenance, uint64(m.Node)} }
 
-func (c *codec) maintenance(m *maintenance) { c.fields(&m.node, &m.until) }
+func (c *codec) maintenance(m *Maintenance) { c.fields(&m.Node, &m.Until) }
 
-// text is stored in events, so it must not change.
-func (m maintenance) text() string { return "in maintenance until " + TimeText(m.until/1000*1000) }
+// Text is stored in events, so it must not change.
+func (m Maintenance) Text() string { return "in maintenance until " + TimeText(m.Until/1000*1000) }
 
-// maintenances is sorted by node.
-type maintenances []maintenance
+// Maintenances is sorted by node.
+type Maintenances []Maintenance
 
-func (all maintenances) has(node raft.NodeID) bool {
-	_, found := find(all, node)
+// MaintenancesOf returns the maintenances of a state. The caller must not change them.
+func MaintenancesOf(s *State) Maintenances { return s.maintenances }
+
+// SetMaintenances replaces the maintenances in a copy of a state, as a forecast needs. It stores nothing.
+func SetMaintenances(s *State, all Maintenances) { s.maintenances = all }
+
+// Has reports whether a node is in maintenance.
+func (all Maintenances) Has(node raft.NodeID) bool {
+	_, found := Find(all, node)
 	return found
 }
 
@@ -44,7 +51,7 @@ func (all maintenances) has(node raft.NodeID) bool {
 func MaintenanceEnds(s *State) map[uint64]int64 {
 	ends := make(map[uint64]int64, len(s.maintenances))
 	for _, m := range s.maintenances {
-		ends[uint64(m.node)] = m.until
+		ends[uint64(m.Node)] = m.Until
 	}
 	return ends
 }
@@ -53,7 +60,7 @@ func MaintenanceEnds(s *State) map[uint64]int64 {
 func NextExpiry(s *State) int64 {
 	earliest := s.Holds.NextExpiry()
 	for _, m := range s.maintenances {
-		earliest = min(cmp.Or(earliest, m.until), m.until)
+		earliest = min(cmp.Or(earliest, m.Until), m.Until)
 	}
 	return earliest
 }
@@ -79,7 +86,7 @@ func (c MaintainNode) text() string {
 // Check returns the reason to refuse the order, or nil. The leader passes what it observes, so that replicas that are
 // damaged or behind do not count. The state machine checks again without an observation.
 func (c MaintainNode) Check(s *State, o Observed) error {
-	switch n, known := s.node(c.Node); {
+	switch n, known := NodeOf(s, c.Node); {
 	case !s.Has(protocol.Level7):
 		return ErrMaintenanceNeedsLevel7
 	case !known || n.State == shardmap.NodeRemoved:
@@ -90,11 +97,11 @@ func (c MaintainNode) Check(s *State, o Observed) error {
 		return nil
 	case c.For < limits.MaintenanceMin || c.For > limits.MaintenanceMax:
 		return Invalidf("a maintenance of %v: want %v to %.0fh", c.For, limits.MaintenanceMin, limits.MaintenanceMax.Hours())
-	case n.State == shardmap.NodeDown && s.maintenances.has(n.ID):
+	case n.State == shardmap.NodeDown && s.maintenances.Has(n.ID):
 		// A renewal is checked only while the node runs, because a script would then go on to stop it.
 		return nil
 	}
-	return quorumCheck{state: s, observed: o}.checkStop(c.Node)
+	return QuorumCheck{State: s, Observed: o}.checkStop(c.Node)
 }
 
 func (c MaintainNode) applyTo(d *draft) any {
@@ -105,30 +112,30 @@ func (c MaintainNode) applyTo(d *draft) any {
 		endMaintenance(d, c.Node, "an operator ends it")
 		return nil
 	}
-	m := maintenance{node: c.Node, until: d.Time + c.For.Milliseconds()}
-	put(d, (*[]maintenance)(&d.maintenances), m)
+	m := Maintenance{Node: c.Node, Until: d.Time + c.For.Milliseconds()}
+	put(d, (*[]Maintenance)(&d.maintenances), m)
 	d.mapChanged()
-	d.addEvent("maintenance", subjectNode(c.Node), "an operator puts it "+m.text())
+	d.addEvent("maintenance", SubjectNode(c.Node), "an operator puts it "+m.Text())
 	return nil
 }
 
 // endMaintenance does nothing if the node is not in maintenance.
 func endMaintenance(d *draft, node raft.NodeID, reason string) {
-	if !d.maintenances.has(node) {
+	if !d.maintenances.Has(node) {
 		return
 	}
-	if n, _ := d.node(node); n.State == shardmap.NodeDown {
+	if n, _ := NodeOf(&d.State, node); n.State == shardmap.NodeDown {
 		reason += "; the node is still down, so replace-after applies again"
 	}
-	remove(d, (*[]maintenance)(&d.maintenances), node)
+	remove(d, (*[]Maintenance)(&d.maintenances), node)
 	d.mapChanged()
-	d.addEvent("maintenance-ended", subjectNode(node), reason)
+	d.addEvent("maintenance-ended", SubjectNode(node), reason)
 }
 
 func expireMaintenances(d *draft, now int64) {
 	for _, m := range slices.Clone(d.maintenances) {
-		if m.until <= now {
-			endMaintenance(d, m.node, "its time is up")
+		if m.Until <= now {
+			endMaintenance(d, m.Node, "its time is up")
 		}
 	}
 }
@@ -136,8 +143,8 @@ func expireMaintenances(d *draft, now int64) {
 // setMaintenancesBack keeps the remaining times after the clocks were corrected by the given amount.
 func setMaintenancesBack(d *draft, aheadMs int64) {
 	for _, m := range d.maintenances {
-		m.until = max(1, m.until-aheadMs)
-		put(d, (*[]maintenance)(&d.maintenances), m)
+		m.Until = max(1, m.Until-aheadMs)
+		put(d, (*[]Maintenance)(&d.maintenances), m)
 		d.mapChanged()
 	}
 }

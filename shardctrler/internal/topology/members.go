@@ -30,12 +30,12 @@ func (d *draft) observe(c Observe) error {
 	}
 	d.addUnknownNodes(g.Members)
 	d.putGroup(g)
-	placement := d.placement(g.ID)
+	placement := PlacementOf(&d.State, g.ID)
 	placement.withMembers(g).store(d, placement)
 	o, pending := d.PendingFor(g.ID)
 	if b, isRecover := o.Body.(Recover); pending && isRecover && c.Epoch >= b.Epoch {
 		d.putDoubt(Doubt{Group: g.ID})
-		d.endOperation(o, true /* done */, fmt.Sprintf("the group is at epoch %d with %s", g.Epoch, membersText(g.Members)))
+		d.endOperation(o, true /* done */, fmt.Sprintf("the group is at epoch %d with %s", g.Epoch, MembersText(g.Members)))
 		return nil
 	}
 	change, isChange := Body(nil), false
@@ -43,11 +43,11 @@ func (d *draft) observe(c Observe) error {
 		change, isChange = o.Body.(ChangeMembership)
 	}
 	if !isChange {
-		d.addEvent("membership", subjectGroup(g.ID), fmt.Sprintf("epoch %d: %s", g.Epoch, membersText(g.Members)))
+		d.addEvent("membership", SubjectGroup(g.ID), fmt.Sprintf("epoch %d: %s", g.Epoch, MembersText(g.Members)))
 		return nil
 	}
 	succeeded := SameMembers(change.(ChangeMembership).Members, g.Members)
-	d.endOperation(o, succeeded, fmt.Sprintf("the group is at epoch %d with %s", g.Epoch, membersText(g.Members)))
+	d.endOperation(o, succeeded, fmt.Sprintf("the group is at epoch %d with %s", g.Epoch, MembersText(g.Members)))
 	return nil
 }
 
@@ -58,9 +58,9 @@ func (d *draft) prefer(c Prefer) error {
 		return Stalef("group %d does not exist", c.Group)
 	}
 	if !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == c.Node && !m.Learner }) {
-		return Invalidf("node %d has no voting replica of group %d; the members (replica@node) are %s", c.Node, c.Group, membersText(g.Members))
+		return Invalidf("node %d has no voting replica of group %d; the members (replica@node) are %s", c.Node, c.Group, MembersText(g.Members))
 	}
-	if n, _ := d.node(c.Node); n.State != shardmap.NodeUp {
+	if n, _ := NodeOf(&d.State, c.Node); n.State != shardmap.NodeUp {
 		return Stalef("node %d cannot lead group %d: it is %v", c.Node, c.Group, n.State)
 	}
 	if err := d.maintenances.checkTarget(c.Node); err != nil {
@@ -73,7 +73,7 @@ func (d *draft) prefer(c Prefer) error {
 	reason := fmt.Sprintf("an operator wants it to lead group %d", g.ID)
 	d.liftProbation(c.Node, reason)
 	overruleVerdict(d, g, reason)
-	d.addEvent("prefer-leader", subjectGroup(g.ID), fmt.Sprintf("an operator wants node %d to lead", c.Node))
+	d.addEvent("prefer-leader", SubjectGroup(g.ID), fmt.Sprintf("an operator wants node %d to lead", c.Node))
 	return nil
 }
 
@@ -139,12 +139,12 @@ func (d *draft) unassign(c ChangeMembership) {
 // checkMembers refuses a membership that has an unknown replica or node, two replicas on one node, a new replica that
 // is not a learner, or no voter. It also refuses one that relies on nodes in maintenance.
 func (d *draft) checkMembers(g Group, members []shardmap.Member) error {
-	if len(members) > replicasMax {
-		return Invalidf("%d members of group %d: at most %d", len(members), g.ID, replicasMax)
+	if len(members) > ReplicasMax {
+		return Invalidf("%d members of group %d: at most %d", len(members), g.ID, ReplicasMax)
 	}
 	voters := 0
 	for i, m := range members {
-		n, ok := d.node(m.Node)
+		n, ok := NodeOf(&d.State, m.Node)
 		cannotJoin := m.Replica == 0 && n.State != shardmap.NodeUp
 		if !ok || cannotJoin {
 			return Stalef("node %d takes no replicas: it is %v", m.Node, n.State)
@@ -169,7 +169,7 @@ func (d *draft) checkMembers(g Group, members []shardmap.Member) error {
 	if voters == 0 {
 		return Invalidf("a membership of group %d without voters", g.ID)
 	}
-	return d.maintenances.checkChange(g, members)
+	return d.maintenances.CheckChange(g, members)
 }
 
 // SortedMembers returns a copy of members, sorted by replica ID.
@@ -193,6 +193,6 @@ func (d *draft) setPreferred(o Operation, b SetPreferred) error {
 	}
 	g.Preferred = b.Node
 	d.putGroup(g)
-	d.addOperationEvent(d.withID(o), b.Kind(), subjectGroup(b.Group), fmt.Sprintf("node %d: %s", b.Node, o.Reason))
+	d.addOperationEvent(d.withID(o), b.Kind(), SubjectGroup(b.Group), fmt.Sprintf("node %d: %s", b.Node, o.Reason))
 	return nil
 }

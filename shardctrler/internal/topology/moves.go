@@ -12,11 +12,11 @@ import (
 const (
 	// movesKept is how many ended moves stay in the state. The oldest is deleted first.
 	movesKept = 1_000
-	// movesMax limits the active moves of the planner. It plans more when some have ended. From feature level 6 on, it
+	// MovesMax limits the active moves of the planner. It plans more when some have ended. From feature level 6 on, it
 	// also plans any move that can begin at once.
-	movesMax = 256
-	// activeMovesMax limits all active moves, including those of operators. Further orders are refused.
-	activeMovesMax = 4_096
+	MovesMax = 256
+	// ActiveMovesMax limits all active moves, including those of operators. Further orders are refused.
+	ActiveMovesMax = 4_096
 	// MovesPerGroup limits the running moves out of a group, and separately those into it. From feature level 6 on, it
 	// does not count the moves of small shards.
 	MovesPerGroup = 2
@@ -28,17 +28,17 @@ const (
 	MovesAtOnce = 32
 )
 
-// moveEnd is one side of a move. It identifies a group or node as the source or the target of moves.
-type moveEnd struct {
-	id       uint64
-	isTarget bool
+// MoveEnd is one side of a move. It identifies a group or node as the source or the target of moves.
+type MoveEnd struct {
+	ID       uint64
+	IsTarget bool
 }
 
-// leaderEnd returns the key under which the moves of a group's preferred leader are counted. Its id is 0 if the group
+// LeaderEnd returns the key under which the moves of a group's preferred leader are counted. Its id is 0 if the group
 // has no preferred leader.
-func (s *State) leaderEnd(id raft.GroupID, isTarget bool) moveEnd {
+func LeaderEnd(s *State, id raft.GroupID, isTarget bool) MoveEnd {
 	g, _ := s.Group(id)
-	return moveEnd{uint64(g.Preferred), isTarget}
+	return MoveEnd{uint64(g.Preferred), isTarget}
 }
 
 // deleteOldMoves deletes the oldest ended moves beyond the limit.
@@ -59,7 +59,7 @@ func (d *draft) orderMove(c OrderMove) (Ordered, error) {
 	if c.To == 0 {
 		return d.unpin(c.Shard)
 	}
-	if m, moving := d.moveOf(c.Shard); moving && m.To == c.To && !m.Cancel && d.owners()[c.Shard] == c.To {
+	if m, moving := MoveOf(&d.State, c.Shard); moving && m.To == c.To && !m.Cancel && Owners(&d.State)[c.Shard] == c.To {
 		if _, pinned := slices.BinarySearch(d.Config().Pinned, c.Shard); pinned {
 			// This is a retry. The first response may have been lost.
 			return Ordered{Move: m.ID, Config: d.Config().Num}, nil
@@ -73,7 +73,7 @@ func (d *draft) orderMove(c OrderMove) (Ordered, error) {
 	if _, pinned := slices.BinarySearch(config.Pinned, c.Shard); pinned && config.Owners[c.Shard] == c.To && d.Shards[c.Shard].Group == c.To {
 		return Ordered{Config: config.Num}, nil
 	}
-	owners := slices.Clone(d.owners())
+	owners := slices.Clone(Owners(&d.State))
 	owners[c.Shard] = c.To
 	d.addConfig(reason, owners, withShard(config.Pinned, c.Shard))
 	MoveShards{Shards: []Reassigned{Reassigned(c)}}.supersede(d)
@@ -82,7 +82,7 @@ func (d *draft) orderMove(c OrderMove) (Ordered, error) {
 		_, pinned := slices.BinarySearch(config.Pinned, c.Shard)
 		ordered.Move = d.startMove(StartMove{Shard: c.Shard, From: assignment.Group, To: c.To, Generation: assignment.Generation}, reason, pinned)
 	} else {
-		d.addEvent("move", subjectShard(c.Shard), reason+": it is there, and stays")
+		d.addEvent("move", SubjectShard(c.Shard), reason+": it is there, and stays")
 	}
 	return ordered, nil
 }
@@ -97,7 +97,7 @@ func (d *draft) unpin(shard shardmap.ShardID) (Ordered, error) {
 	if remaining := withoutShard(config.Pinned, shard); len(remaining) < len(config.Pinned) {
 		reason := fmt.Sprintf("an operator wants shard %d pinned no more", shard)
 		d.addConfig(reason, d.ownersForNewConfig(), remaining)
-		d.addEvent("unpin", subjectShard(shard), reason)
+		d.addEvent("unpin", SubjectShard(shard), reason)
 	}
 	return Ordered{Config: d.Config().Num}, nil
 }
@@ -110,17 +110,17 @@ func (d *draft) checkOrderedMove(c OrderMove) error {
 	if uint64(c.Shard) >= uint64(len(d.Shards)) {
 		return Invalidf("there is no shard %d: the shards are 0 to %d", c.Shard, len(d.Shards)-1)
 	}
-	if err := Reassigned(c).checkMovable(&d.State, d.missingShards()); err != nil {
+	if err := Reassigned(c).checkMovable(&d.State, MissingShards(&d.State)); err != nil {
 		return err
 	}
-	if m, moving := d.moveOf(c.Shard); moving {
+	if m, moving := MoveOf(&d.State, c.Shard); moving {
 		if m.State == MoveServed {
 			return Stalef("shard %d has just moved to group %d, and move %d is still being verified: wait for it with `flotilla move wait %d`", c.Shard, m.To, m.ID, m.ID)
 		}
 		return Stalef("shard %d is moving from group %d to group %d: wait with `flotilla move wait %d`, or cancel with `flotilla move cancel %d`",
 			c.Shard, m.From, m.To, m.ID, m.ID)
 	}
-	if d.Shards[c.Shard].Group == c.To && d.owners()[c.Shard] == c.To && !d.Has(protocol.Level6) {
+	if d.Shards[c.Shard].Group == c.To && Owners(&d.State)[c.Shard] == c.To && !d.Has(protocol.Level6) {
 		return Invalidf("shard %d is already in group %d; the other groups are %s", c.Shard, c.To, d.otherTargetsText(c.To))
 	}
 	active := 0
@@ -129,16 +129,21 @@ func (d *draft) checkOrderedMove(c OrderMove) error {
 			active++
 		}
 	}
-	if active >= activeMovesMax {
+	if active >= ActiveMovesMax {
 		return Stalef("%d moves are under way, which is the limit: wait for some with `flotilla move wait`", active)
 	}
 	return nil
 }
 
+// CheckOrderMove returns the error with which the move of a shard would be refused now, or nil.
+func CheckOrderMove(s *State, c OrderMove) error {
+	return newDraft(s, s.Applied+1, s.Time).checkOrderedMove(c)
+}
+
 // startMove creates a move. The argument wasPinned says whether the shard was pinned to its source.
 func (d *draft) startMove(s StartMove, reason string, wasPinned bool) OperationID {
 	m := Move{ID: d.nextOperation(), Shard: s.Shard, From: s.From, To: s.To, Generation: s.Generation,
-		Reason: clip(reason), Decision: d.decision, Started: d.Time, Bytes: -1, Pinned: wasPinned}
+		Reason: Clip(reason), Decision: d.decision, Started: d.Time, Bytes: -1, Pinned: wasPinned}
 	d.putMove(m)
 	d.addMoveEvent(m, "move", reason)
 	return m.ID
@@ -149,13 +154,13 @@ func (d *draft) commitMove(o Operation, s StartMove) error {
 	if uint64(s.Shard) >= uint64(len(d.Shards)) || len(d.Configs) == 0 {
 		return Stalef("there is no shard %d", s.Shard)
 	}
-	if assignment := d.Shards[s.Shard]; assignment.Group != s.From || assignment.Generation != s.Generation || d.owners()[s.Shard] != s.To || s.From == s.To {
+	if assignment := d.Shards[s.Shard]; assignment.Group != s.From || assignment.Generation != s.Generation || Owners(&d.State)[s.Shard] != s.To || s.From == s.To {
 		return Stalef("shard %d is at group %d in generation %d", s.Shard, assignment.Group, assignment.Generation)
 	}
 	if g, ok := d.Group(s.To); !ok || !g.Born {
 		return Stalef("group %d takes no shards", s.To)
 	}
-	if m, moving := d.moveOf(s.Shard); moving {
+	if m, moving := MoveOf(&d.State, s.Shard); moving {
 		return Stalef("shard %d is in move %d", s.Shard, m.ID)
 	}
 	d.startMove(s, o.Reason, false /* wasPinned */)
@@ -169,7 +174,7 @@ func (d *draft) cancelMove(c CancelMove) error {
 		return Invalidf("there is no move %d, or it ended long ago and is no longer stored", c.Move)
 	case m.State == MoveServed:
 		return Stalef("it is too late to cancel move %d: shard %d is already served by group %d. To move it back, wait until it is verified, then run `flotilla shard move %d %d`", m.ID, m.Shard, m.To, m.Shard, m.From)
-	case m.isInterrupted(&d.State) && d.owners()[m.Shard] == m.To:
+	case m.isInterrupted(&d.State) && Owners(&d.State)[m.Shard] == m.To:
 		// The shard is still assigned to the target, so the planner would move it again.
 		if !m.Active() && (d.Unsettled(m.From) || d.Unsettled(m.To)) {
 			// The groups may have finished a move that the config group has forgotten.
@@ -197,14 +202,14 @@ func (d *draft) cancelMove(c CancelMove) error {
 	d.putMove(m)
 	reason := fmt.Sprintf("an operator wants move %d cancelled: shard %d stays at group %d", m.ID, m.Shard, m.From)
 	config := d.Config()
-	owners, pinned := slices.Clone(d.owners()), config.Pinned
+	owners, pinned := slices.Clone(Owners(&d.State)), config.Pinned
 	owners[m.Shard] = m.From
 	if !m.Pinned {
 		pinned = withoutShard(pinned, m.Shard)
 	}
 	d.addConfig(reason, owners, pinned)
 	editHolds(d).spareShard(m.Shard)
-	d.addEvent("cancel-move", subjectShard(m.Shard), reason)
+	d.addEvent("cancel-move", SubjectShard(m.Shard), reason)
 	return nil
 }
 
@@ -217,7 +222,7 @@ func (m Move) isInterrupted(s *State) bool {
 
 // checkNotRepeated refuses the cancellation of an interrupted move, if another move or order has taken its place.
 func (m Move) checkNotRepeated(s *State) error {
-	if next, moving := s.moveOf(m.Shard); moving && next.ID != m.ID {
+	if next, moving := MoveOf(s, m.Shard); moving && next.ID != m.ID {
 		return Stalef("move %d was interrupted, and move %d has taken its place: run `flotilla move cancel %[2]d`", m.ID, next.ID)
 	}
 	if now := s.Shards[m.Shard]; now.Group != m.From || now.Generation != m.Generation {
@@ -319,13 +324,13 @@ func (d *draft) recordHandOff(m Move) {
 // keepAt makes a config that assigns a shard to the group where it has ended up, unless that group is being removed.
 func (d *draft) keepAt(m Move, group raft.GroupID, reason string) {
 	config := d.Config()
-	if g, ok := d.Group(group); !ok || g.Leaving || d.owners()[m.Shard] == group {
+	if g, ok := d.Group(group); !ok || g.Leaving || Owners(&d.State)[m.Shard] == group {
 		return
 	}
 	if d.Has(protocol.Level6) && m.isOverruled(config) {
 		return
 	}
-	owners := slices.Clone(d.owners())
+	owners := slices.Clone(Owners(&d.State))
 	owners[m.Shard] = group
 	pinned := config.Pinned
 	if group == m.From && d.Has(protocol.Level7) {

@@ -50,11 +50,11 @@ func (c Init) Check() error {
 	if err := (shardmap.Sharding{Shards: int(c.Shards), Hash: c.Hash}).Check(); err != nil {
 		return Invalidf("%v", err)
 	}
-	if c.Replicas == 0 || c.Replicas > replicasMax {
-		return Invalidf("%d replicas: want 1 to %d", c.Replicas, replicasMax)
+	if c.Replicas == 0 || c.Replicas > ReplicasMax {
+		return Invalidf("%d replicas: want 1 to %d", c.Replicas, ReplicasMax)
 	}
-	// groupsMax includes the config group.
-	if limit := min(c.Shards, groupsMax-1); c.Groups == 0 || c.Groups > limit {
+	// GroupsMax includes the config group.
+	if limit := min(c.Shards, GroupsMax-1); c.Groups == 0 || c.Groups > limit {
 		return Invalidf("%d groups for %d shards: want 1 to %d", c.Groups, c.Shards, limit)
 	}
 	return c.First.Check()
@@ -94,7 +94,7 @@ func (d *draft) register(c Register) (Registered, error) {
 		id = d.LastNode
 	}
 	d.putNode(Node{Registration: c.Registration, ID: id, State: shardmap.NodeUp, Since: d.Time})
-	d.addEvent("register", subjectNode(id), fmt.Sprintf("%q at %s joined, zone %q", c.Name, c.Addr, c.Zone))
+	d.addEvent("register", SubjectNode(id), fmt.Sprintf("%q at %s joined, zone %q", c.Name, c.Addr, c.Zone))
 	return Registered{ClusterID: d.ClusterID, Node: id}, nil
 }
 
@@ -104,7 +104,7 @@ func (d *draft) register(c Register) (Registered, error) {
 // assigned them. So the records of nodes with such IDs are never deleted.
 func (d *draft) deleteRemovedNode() bool {
 	i := slices.IndexFunc(d.Nodes, func(n Node) bool {
-		return n.State == shardmap.NodeRemoved && !d.Lost.Nodes.contains(uint64(n.ID)) && d.replicasAt(n.ID) == 0
+		return n.State == shardmap.NodeRemoved && !d.Lost.Nodes.contains(uint64(n.ID)) && ReplicasAt(&d.State, n.ID) == 0
 	})
 	if i < 0 {
 		return false
@@ -126,7 +126,7 @@ func (s *State) CheckRegister(c Register) (knownNode Node, isKnown bool, err err
 		return Node{}, false, fmt.Errorf("%w: it belongs to %s, and this cluster is %s", ErrOtherCluster, c.ClusterID, s.ClusterID)
 	}
 	knownNode, isKnown = s.byRandomID(c.RandomID)
-	nodeWithID, idTaken := s.node(c.Node)
+	nodeWithID, idTaken := NodeOf(s, c.Node)
 	// A node without a random ID is a placeholder that addUnknownNodes has added.
 	idTaken = idTaken && nodeWithID.RandomID != ""
 	switch {
@@ -154,9 +154,9 @@ func (d *draft) registerAgain(node Node, current Registration) Registered {
 		node.Registration = current
 		d.putNode(node)
 		if previous.Zone == "" && current.Zone != "" {
-			setZoneArrival(d, d.Time+zonePauseMax.Milliseconds())
+			setZoneArrival(d, d.Time+ZonePauseMax.Milliseconds())
 		}
-		d.addEvent("register", subjectNode(node.ID), fmt.Sprintf("started again with %s, before %s", current, previous))
+		d.addEvent("register", SubjectNode(node.ID), fmt.Sprintf("started again with %s, before %s", current, previous))
 	}
 	return Registered{ClusterID: d.ClusterID, Node: node.ID}
 }
@@ -170,7 +170,7 @@ func (r Registration) String() string {
 // setNodeState records that a node went down or came back. It refuses to change a node that an operator has removed. A
 // node that was being drained when it went down is drained again when it comes back.
 func (d *draft) setNodeState(o Operation, c SetNodeState) error {
-	n, ok := d.node(c.Node)
+	n, ok := NodeOf(&d.State, c.Node)
 	goesDown := ok && c.State == shardmap.NodeDown && (n.State == shardmap.NodeUp || n.State == shardmap.NodeDraining)
 	comesUp := ok && c.State == shardmap.NodeUp && n.State == shardmap.NodeDown
 	if !goesDown && !comesUp {
@@ -181,7 +181,7 @@ func (d *draft) setNodeState(o Operation, c SetNodeState) error {
 		n.State = shardmap.NodeDraining
 	}
 	d.putNode(n)
-	d.addOperationEvent(d.withID(o), c.Kind(), subjectNode(n.ID), fmt.Sprintf("%v: %s", c.State, o.Reason))
+	d.addOperationEvent(d.withID(o), c.Kind(), SubjectNode(n.ID), fmt.Sprintf("%v: %s", c.State, o.Reason))
 	return nil
 }
 
@@ -191,7 +191,7 @@ func (d *draft) drainNode(c DrainNode) error {
 		err, _ := asMany.applyTo(d).(error)
 		return err
 	}
-	n, ok := d.node(c.Node)
+	n, ok := NodeOf(&d.State, c.Node)
 	switch {
 	case !ok || n.State == shardmap.NodeRemoved:
 		return Invalidf("there is no node %d", c.Node)
@@ -224,11 +224,11 @@ func (d *draft) setDrain(n Node, drain bool) {
 		n.State, n.Since = state, d.Time
 	}
 	d.putNode(n)
-	d.addEvent("drain-node", subjectNode(n.ID), "an operator wants it "+description)
+	d.addEvent("drain-node", SubjectNode(n.ID), "an operator wants it "+description)
 }
 
-// replicasAt counts the replicas that a node has or should create.
-func (s *State) replicasAt(node raft.NodeID) (n int) {
+// ReplicasAt counts the replicas that a node has or should create.
+func ReplicasAt(s *State, node raft.NodeID) (n int) {
 	for _, g := range s.Groups {
 		if slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == node }) {
 			n++
@@ -238,7 +238,7 @@ func (s *State) replicasAt(node raft.NodeID) (n int) {
 }
 
 func (d *draft) removeNode(c RemoveNode) error {
-	n, ok := d.node(c.Node)
+	n, ok := NodeOf(&d.State, c.Node)
 	switch {
 	case !ok:
 		return Invalidf("there is no node %d", c.Node)
@@ -246,7 +246,7 @@ func (d *draft) removeNode(c RemoveNode) error {
 		// This is a retry. The first attempt may have gone through the removed node, which has stopped.
 		return nil
 	}
-	replicas := d.replicasAt(n.ID)
+	replicas := ReplicasAt(&d.State, n.ID)
 	if replicas > 0 && n.State == shardmap.NodeDraining {
 		return Stalef("node %d is being drained and still has %d replicas: remove it when `flotilla node list` shows none", n.ID, replicas)
 	}
@@ -265,7 +265,7 @@ func (d *draft) removeNode(c RemoveNode) error {
 	removeIfPresent(d, &d.Failures, n.ID)
 	removeIfPresent(d, &d.Journals, n.ID)
 	endMaintenance(d, n.ID, "the node is removed")
-	d.addEvent("remove-node", subjectNode(n.ID), fmt.Sprintf("an operator removes %q; its %d replicas are made anew elsewhere", n.Name, replicas))
+	d.addEvent("remove-node", SubjectNode(n.ID), fmt.Sprintf("an operator removes %q; its %d replicas are made anew elsewhere", n.Name, replicas))
 	return nil
 }
 
@@ -282,7 +282,7 @@ func (d *draft) checkQuorumsWithout(n Node) error {
 				isVoter = true
 				continue
 			}
-			if node, ok := d.node(m.Node); ok && (node.State == shardmap.NodeUp || node.State == shardmap.NodeDraining) {
+			if node, ok := NodeOf(&d.State, m.Node); ok && (node.State == shardmap.NodeUp || node.State == shardmap.NodeDraining) {
 				votersUp++
 			}
 		}

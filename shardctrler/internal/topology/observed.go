@@ -19,7 +19,7 @@ type Observed struct {
 	// seemSlow lists the nodes whose present round trips are slow. It is empty below feature level 7.
 	seemSlow []raft.NodeID
 	// standings is only for explanations. No plan may use it, because decisions do not store it.
-	standings map[raft.NodeID]*standing
+	standings map[raft.NodeID]*Standing
 	// The field Quiet is the time since a config was last created or a shard last moved, as far as this node knows.
 	// Loads that were measured before then are outdated.
 	Quiet time.Duration
@@ -37,7 +37,7 @@ type Observed struct {
 	// Imports holds the running moves that have copied something, sorted by ID. It is used from feature level 6 on.
 	Imports []ObservedImport
 	// strains is set by TrackLoads.
-	strains strains
+	strains Strains
 }
 
 // ObservedImport is how much of its shard the target of a move has received.
@@ -47,27 +47,8 @@ type ObservedImport struct {
 	ReceivedBytes, TotalBytes int64
 }
 
-// writtenBytes estimates how much disk space the target of a move has used so far, given the size of the shard on the
-// source's disks. It returns 0 if that is unknown.
-func (o *Observed) writtenBytes(id OperationID, storedBytes int64) int64 {
-	i, ok := slices.BinarySearchFunc(o.Imports, id, func(m ObservedImport, id OperationID) int { return cmp.Compare(m.Move, id) })
-	if !ok || o.Imports[i].TotalBytes <= 0 {
-		return 0
-	}
-	share := float64(o.Imports[i].ReceivedBytes) / float64(o.Imports[i].TotalBytes)
-	return int64(min(share, 1) * float64(storedBytes))
-}
-
-// node returns what is observed of a node. A node that is not observed counts as neither alive nor silent.
-func (o *Observed) node(id raft.NodeID) ObservedNode {
-	i, ok := slices.BinarySearchFunc(o.Nodes, id, func(n ObservedNode, id raft.NodeID) int { return cmp.Compare(n.ID, id) })
-	if !ok {
-		return ObservedNode{ID: id}
-	}
-	return o.Nodes[i]
-}
-
-func (o *Observed) group(id raft.GroupID) (ObservedGroup, bool) {
+// ObservedGroupOf returns what is observed of a group, or false if its leader has not reported.
+func ObservedGroupOf(o *Observed, id raft.GroupID) (ObservedGroup, bool) {
 	i, ok := slices.BinarySearchFunc(o.Groups, id, func(g ObservedGroup, id raft.GroupID) int { return cmp.Compare(g.ID, id) })
 	if !ok {
 		return ObservedGroup{}, false
@@ -100,8 +81,8 @@ type ObservedNode struct {
 	hostShareMillicores uint64
 }
 
-// cores returns the cores that the node may use, or 1 if it has not reported them.
-func (n ObservedNode) cores() float64 {
+// CoresOf returns the cores that the node may use, or 1 if it has not reported them.
+func CoresOf(n ObservedNode) float64 {
 	cores := float64(max(1, n.Cores))
 	if n.Millicores > 0 {
 		return min(cores, float64(n.Millicores)/1000)
@@ -134,8 +115,8 @@ type ObservedGroup struct {
 	Size    GroupSize
 }
 
-// Hot reports whether the group has had far more load than the others for at least loadSettleTime.
-func (g ObservedGroup) Hot() bool { return g.Over >= loadSettleTime }
+// Hot reports whether the group has had far more load than the others for at least LoadSettleTime.
+func (g ObservedGroup) Hot() bool { return g.Over >= LoadSettleTime }
 
 // ObservedMember is a member as its leader sees it.
 type ObservedMember struct {
@@ -161,7 +142,7 @@ func MembershipCommands(s *State, o Observed) []Command {
 	var commands []Command
 	for _, observed := range o.Groups {
 		g, known := s.Group(observed.ID)
-		switch members := membersOf(observed.Members); {
+		switch members := MembersOf(observed.Members); {
 		case observed.Joint:
 		case !known && s.Lost.Groups.contains(uint64(observed.ID)):
 			commands = append(commands, AdoptGroup{Group: observed.ID, Epoch: observed.Epoch, Members: members})
@@ -172,23 +153,36 @@ func MembershipCommands(s *State, o Observed) []Command {
 	return commands
 }
 
-func splitMembers(members []ObservedMember) (voters, learners []ObservedMember) {
-	for _, m := range members {
-		if m.Learner {
-			learners = append(learners, m)
-		} else {
-			voters = append(voters, m)
-		}
-	}
-	slices.SortFunc(learners, func(a, b ObservedMember) int { return cmp.Compare(a.Replica, b.Replica) })
-	return voters, learners
-}
-
-func membersOf(members []ObservedMember) []shardmap.Member {
+// MembersOf returns the members without what is observed of them.
+func MembersOf(members []ObservedMember) []shardmap.Member {
 	plain := make([]shardmap.Member, 0, len(members))
 	for _, m := range members {
 		m.First = false
 		plain = append(plain, m.Member)
 	}
 	return plain
+}
+
+// Disk describes the disk of a node's data directory, in bytes. All fields are 0 if the file system does not report
+// them.
+type Disk struct {
+	Free, Total uint64
+	// Reserve is the free space below which the node refuses new data.
+	Reserve uint64
+}
+
+// GroupSize is the disk usage of a group's shards, as estimated by its leader's store.
+type GroupSize struct {
+	// Known is false if the leader has reported no size.
+	Known bool
+	// The field Usual is the size in bytes of each shard that is not listed in the field Unusual.
+	Usual uint64
+	// The field Unusual lists the shards that have another size, sorted by shard.
+	Unusual []ShardSize
+}
+
+// ShardSize is the size of one shard.
+type ShardSize struct {
+	Shard shardmap.ShardID
+	Bytes uint64
 }

@@ -35,6 +35,9 @@ type Body interface {
 	tag() byte
 }
 
+// GroupOfBody returns the group on which an operation is pending until it ends, or false if there is none.
+func GroupOfBody(b Body) (raft.GroupID, bool) { return b.onGroup() }
+
 // The following operations take effect when they are committed.
 
 // CreateGroups creates the first groups and the first config.

@@ -22,7 +22,7 @@ type DrainNodes struct {
 func (DrainNodes) tag() byte { return tagDrainNodes }
 
 func (c DrainNodes) text() string {
-	text := "node drain " + clip(IDsText(c.Nodes))
+	text := "node drain " + Clip(IDsText(c.Nodes))
 	if c.Back {
 		return text + " --back"
 	}
@@ -34,14 +34,14 @@ func (c DrainNodes) has(node raft.NodeID) bool {
 	return found
 }
 
-// withoutFulfilled checks the order, and returns it with only the nodes that it changes.
-func (c DrainNodes) withoutFulfilled(s *State) (DrainNodes, error) {
+// WithoutFulfilled checks the order, and returns it with only the nodes that it changes.
+func WithoutFulfilled(c DrainNodes, s *State) (DrainNodes, error) {
 	rest := DrainNodes{Back: c.Back}
 	if len(c.Nodes) == 0 {
 		return rest, Invalidf("the order names no node")
 	}
 	for i, id := range c.Nodes {
-		switch n, ok := s.node(id); {
+		switch n, ok := NodeOf(s, id); {
 		case !ok || n.State == shardmap.NodeRemoved:
 			return rest, Invalidf("there is no node %d", id)
 		case i > 0 && id <= c.Nodes[i-1]:
@@ -64,13 +64,13 @@ func (c DrainNodes) checkOthers(s *State) error {
 	replicas, nodesUp := 0, uint64(0)
 	for _, n := range s.Nodes {
 		if c.has(n.ID) {
-			replicas += s.replicasAt(n.ID)
+			replicas += ReplicasAt(s, n.ID)
 		} else if n.State == shardmap.NodeUp {
 			nodesUp++
 		}
 	}
 	switch {
-	case replicas == 0 || len(s.dataGroups()) == 0 || nodesUp >= s.Policy.Replicas:
+	case replicas == 0 || len(DataGroups(s)) == 0 || nodesUp >= s.Policy.Replicas:
 		return nil
 	case len(c.Nodes) == 1:
 		return Stalef("node %d has %d replicas. Without it %d nodes are up, and a group needs %d: add a node first",
@@ -82,7 +82,7 @@ func (c DrainNodes) checkOthers(s *State) error {
 
 func (c DrainNodes) applyTo(d *draft) any {
 	named := c.Nodes
-	c, err := c.withoutFulfilled(&d.State)
+	c, err := WithoutFulfilled(c, &d.State)
 	if err != nil {
 		return err
 	}
@@ -92,12 +92,12 @@ func (c DrainNodes) applyTo(d *draft) any {
 		}
 	}
 	for _, id := range c.Nodes {
-		n, _ := d.node(id)
+		n, _ := NodeOf(&d.State, id)
 		d.setDrain(n, !c.Back)
 	}
 	for _, g := range d.Groups {
 		if c.Back && c.hasVoterOf(g) {
-			d.placement(g.ID).abandoningLearners(g).store(d, Placement{})
+			PlacementOf(&d.State, g.ID).abandoningLearners(g).store(d, Placement{})
 		}
 	}
 	if c.Back && d.Policy.AutoGroups {
@@ -114,11 +114,11 @@ func (c DrainNodes) hasVoterOf(g Group) bool {
 // have begun it, because an operator's removal fixes the number of groups.
 func (c DrainNodes) keepGroups(d *draft) {
 	isAway := func(m shardmap.Member) bool {
-		n, _ := d.node(m.Node)
+		n, _ := NodeOf(&d.State, m.Node)
 		return n.State != shardmap.NodeUp
 	}
-	kept, shardCounts := make(map[raft.GroupID]bool), d.shardCounts()
-	for _, g := range d.dataGroups() {
+	kept, shardCounts := make(map[raft.GroupID]bool), ShardCounts(&d.State)
+	for _, g := range DataGroups(&d.State) {
 		if g.Leaving && g.Born && shardCounts[g.ID] > 0 && c.hasVoterOf(g) && !slices.ContainsFunc(g.Members, isAway) {
 			kept[g.ID] = true
 			editHolds(d).keepGroup(g, "an operator ends a drain")
@@ -127,7 +127,7 @@ func (c DrainNodes) keepGroups(d *draft) {
 	if len(kept) == 0 {
 		return
 	}
-	owners, pinned := slices.Clone(d.owners()), d.Config().Pinned
+	owners, pinned := slices.Clone(Owners(&d.State)), d.Config().Pinned
 	var staying []Reassigned
 	for i, assignment := range d.Shards {
 		if _, isPinned := slices.BinarySearch(pinned, shardmap.ShardID(i)); kept[assignment.Group] && !isPinned {

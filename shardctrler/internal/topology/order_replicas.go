@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -40,17 +39,6 @@ func (p Placement) Pending() (ReplicaPin, bool) {
 		return ReplicaPin{}, false
 	}
 	return p.Pins[i], true
-}
-
-// isPinned reports whether the replica on a node is pinned, and no order moves it away.
-func (p Placement) isPinned(node raft.NodeID) bool {
-	order, _ := p.Pending()
-	return order.From != node && slices.ContainsFunc(p.Pins, func(pin ReplicaPin) bool { return pin.Node == node })
-}
-
-// allowsBalancing reports whether the planner may move a replica between two nodes of its own accord.
-func (p Placement) allowsBalancing(from, to raft.NodeID) bool {
-	return !slices.ContainsFunc(p.Pins, func(pin ReplicaPin) bool { return pin.Pending || pin.Node == from || pin.From == to })
 }
 
 // abandoningLearners returns the placement in which the present learners of the group replace nobody.
@@ -112,7 +100,7 @@ func hasVoter(g Group, node raft.NodeID) bool {
 // checkPlacement refuses a change of members that was planned without knowing the latest orders on its group.
 func (c Commit) checkPlacement(s *State, o Operation) error {
 	change, isChange := o.Body.(ChangeMembership)
-	if isChange && c.Applied != 0 && s.placement(change.Group).Changed > c.Applied {
+	if isChange && c.Applied != 0 && PlacementOf(s, change.Group).Changed > c.Applied {
 		return Stalef("an order on the replicas of group %d is newer than the plan", change.Group)
 	}
 	return nil
@@ -132,13 +120,14 @@ func (c MoveReplica) text() string {
 	return fmt.Sprintf("group move-replica %d %d %d", c.Group, c.From, c.To)
 }
 
-func (c MoveReplica) check(s *State) error {
+// CheckMoveReplica returns the error with which the order would be refused now, or nil.
+func CheckMoveReplica(c MoveReplica, s *State) error {
 	g, exists := s.Group(c.Group)
-	to, isKnown := s.node(c.To)
-	pending, isPending := s.placement(c.Group).Pending()
+	to, isKnown := NodeOf(s, c.To)
+	pending, isPending := PlacementOf(s, c.Group).Pending()
 	switch {
 	case !exists:
-		return Invalidf("there is no group %d; the groups are %s", c.Group, groupsText(s.Groups))
+		return Invalidf("there is no group %d; the groups are %s", c.Group, GroupsText(s.Groups))
 	case !isKnown || to.State == shardmap.NodeRemoved:
 		return Invalidf("there is no node %d", c.To)
 	case c.From == c.To:
@@ -150,14 +139,14 @@ func (c MoveReplica) check(s *State) error {
 	case to.Drain:
 		return Stalef("node %d is being drained, and takes no replicas", c.To)
 	case hasVoter(g, c.To) && hasVoter(g, c.From):
-		return Stalef("node %d has a replica of group %d already; the members (replica@node) are %s", c.To, g.ID, membersText(g.Members))
+		return Stalef("node %d has a replica of group %d already; the members (replica@node) are %s", c.To, g.ID, MembersText(g.Members))
 	case hasVoter(g, c.To) && c.isTargetLeaving(s):
 		return Stalef("node %d is just giving up its replica of group %d: try again in a few seconds", c.To, g.ID)
 	case hasVoter(g, c.To), isPending && pending.From == c.From && pending.Node == c.To:
 		return nil
 	case !hasVoter(g, c.From):
-		return Stalef("node %d has no voting replica of group %d; the members (replica@node) are %s", c.From, g.ID, membersText(g.Members))
-	case s.maintenances.has(c.To):
+		return Stalef("node %d has no voting replica of group %d; the members (replica@node) are %s", c.From, g.ID, MembersText(g.Members))
+	case s.maintenances.Has(c.To):
 		return s.maintenances.checkTarget(c.To)
 	case to.State != shardmap.NodeUp:
 		return Stalef("node %d takes no replicas: it is %v", c.To, to.State)
@@ -165,7 +154,7 @@ func (c MoveReplica) check(s *State) error {
 		return Stalef("a replica of group %d is still moving from node %d to node %d: wait for it, or run `flotilla group unpin %d`",
 			g.ID, pending.From, pending.Node, g.ID)
 	}
-	return c.checkZones(s, g)
+	return CheckZones(c, s, g)
 }
 
 // isTargetLeaving reports whether a pending operation removes the replica on the node To. Nothing can stop that anymore.
@@ -176,11 +165,11 @@ func (c MoveReplica) isTargetLeaving(s *State) bool {
 }
 
 func (c MoveReplica) applyTo(d *draft) any {
-	if err := c.check(&d.State); err != nil {
+	if err := CheckMoveReplica(c, &d.State); err != nil {
 		return err
 	}
 	g, _ := d.Group(c.Group)
-	before, pin := d.placement(g.ID), ReplicaPin{Node: c.To, From: c.From, Pending: !hasVoter(g, c.To)}
+	before, pin := PlacementOf(&d.State, g.ID), ReplicaPin{Node: c.To, From: c.From, Pending: !hasVoter(g, c.To)}
 	if pending, _ := before.Pending(); slices.Contains(before.Pins, pin) && pending.From != c.To {
 		return nil
 	}
@@ -193,21 +182,7 @@ func (c MoveReplica) applyTo(d *draft) any {
 	})
 	after.Pins = append(after.Pins, pin)
 	after.store(d, before)
-	d.addEvent("move-replica", subjectGroup(g.ID), fmt.Sprintf("an operator wants its replica on node %d instead of node %d", c.To, c.From))
-	return nil
-}
-
-// checkRoom refuses the order if the replica does not fit on the node To.
-func (c MoveReplica) checkRoom(s *State, o Observed) error {
-	g, _ := s.Group(c.Group)
-	if c.check(s) != nil || hasMember(g, c.To) || g.ID == raft.ConfigGroup {
-		return nil
-	}
-	l := layoutOf(s, o.atLevel(s))
-	if bytes, room := l.bytesOf(g.ID), max(0, l.nodeUse(c.To).roomNow()); bytes > room {
-		return Stalef("there is no room for a replica of group %d: it has %s, and node %d has room for %s",
-			g.ID, bytesize.Text(bytes), c.To, bytesize.Text(room))
-	}
+	d.addEvent("move-replica", SubjectGroup(g.ID), fmt.Sprintf("an operator wants its replica on node %d instead of node %d", c.To, c.From))
 	return nil
 }
 
@@ -222,23 +197,11 @@ func (c UnpinReplicas) text() string { return fmt.Sprintf("group unpin %d", c.Gr
 func (c UnpinReplicas) applyTo(d *draft) any {
 	g, exists := d.Group(c.Group)
 	if !exists {
-		return Invalidf("there is no group %d; the groups are %s", c.Group, groupsText(d.Groups))
+		return Invalidf("there is no group %d; the groups are %s", c.Group, GroupsText(d.Groups))
 	}
-	before := d.placement(g.ID)
+	before := PlacementOf(&d.State, g.ID)
 	if before.withoutPins(g, func(ReplicaPin) bool { return true }).store(d, before) {
-		d.addEvent("unpin", subjectGroup(g.ID), "an operator wants its replicas pinned no more")
+		d.addEvent("unpin", SubjectGroup(g.ID), "an operator wants its replicas pinned no more")
 	}
 	return nil
-}
-
-// addPins adds the pinned replicas of a group.
-func (x *Explanation) addPins(p Placement) {
-	for _, pin := range p.Pins {
-		if pin.Pending {
-			x.addFact("an operator wants its replica on node %d to move to node %d", pin.From, pin.Node)
-		} else if p.isPinned(pin.Node) {
-			x.addFact("an operator wants its replica on node %d instead of node %d: balancing leaves it there until `flotilla group unpin %d`",
-				pin.Node, pin.From, p.Group)
-		}
-	}
 }

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -23,6 +22,14 @@ type goalOrder interface {
 	text() string
 }
 
+// GoalText returns the command line that gives an order, or false if the order states no goal.
+func GoalText(c Command) (string, bool) {
+	if order, isGoal := c.(goalOrder); isGoal {
+		return order.text(), true
+	}
+	return "", false
+}
+
 // MoveShards assigns shards to groups and pins them there. It makes at most one config. Its result is an Ordered.
 //
 // The move of a single shard is created at once. The planner creates those of a larger order as the disks have room.
@@ -36,11 +43,11 @@ func (MoveShards) tag() byte { return tagMoveShards }
 
 func (c MoveShards) text() string {
 	if to, isSame := c.target(); isSame && to == 0 {
-		return "shard unpin " + clip(IDsText(c.shardIDs()))
+		return "shard unpin " + Clip(IDsText(c.shardIDs()))
 	} else if isSame {
-		return fmt.Sprintf("shard move %s %d", clip(IDsText(c.shardIDs())), to)
+		return fmt.Sprintf("shard move %s %d", Clip(IDsText(c.shardIDs())), to)
 	}
-	return "shard move --file with the shards " + clip(IDsText(c.shardIDs()))
+	return "shard move --file with the shards " + Clip(IDsText(c.shardIDs()))
 }
 
 func (c MoveShards) shardIDs() []shardmap.ShardID {
@@ -64,7 +71,7 @@ func (c MoveShards) target() (raft.GroupID, bool) {
 func (c MoveShards) describe() (subject, reason string) {
 	subject, shards := "cluster", fmt.Sprintf("%d shards (%.200s)", len(c.Shards), IDsText(c.shardIDs()))
 	if len(c.Shards) == 1 {
-		subject = subjectShard(c.Shards[0].Shard)
+		subject = SubjectShard(c.Shards[0].Shard)
 		shards = subject
 	}
 	switch to, isSame := c.target(); {
@@ -77,14 +84,15 @@ func (c MoveShards) describe() (subject, reason string) {
 	}
 }
 
-func (c MoveShards) check(s *State) error {
+// CheckMoveShards returns the error with which the order would be refused now, or nil.
+func CheckMoveShards(c MoveShards, s *State) error {
 	if len(c.Shards) == 0 {
 		return Invalidf("the order names no shard")
 	}
 	if len(s.Configs) == 0 {
 		return Stalef("the cluster has no groups yet: they are created when enough nodes are up")
 	}
-	missing := s.missingShards()
+	missing := MissingShards(s)
 	for i, r := range c.Shards {
 		switch {
 		case uint64(r.Shard) >= uint64(len(s.Shards)):
@@ -108,7 +116,7 @@ func (r Reassigned) checkMovable(s *State, missing map[shardmap.ShardID]bool) er
 	case r.To == raft.ConfigGroup:
 		return Invalidf("group %d is the config group, which takes no shards", r.To)
 	case !ok:
-		return Invalidf("there is no group %d; the groups are %s", r.To, groupsText(s.dataGroups()))
+		return Invalidf("there is no group %d; the groups are %s", r.To, GroupsText(DataGroups(s)))
 	case g.Leaving:
 		return Stalef("group %d is being removed; the other groups are %s", r.To, s.otherTargetsText(r.To))
 	case !g.Born:
@@ -127,7 +135,7 @@ func (r Reassigned) checkMovable(s *State, missing map[shardmap.ShardID]bool) er
 
 // assignment returns the owners and the pinned shards after the order.
 func (c MoveShards) assignment(s *State) (owners []raft.GroupID, pinned []shardmap.ShardID) {
-	owners, isPinned := slices.Clone(s.owners()), make([]bool, len(s.Shards))
+	owners, isPinned := slices.Clone(Owners(s)), make([]bool, len(s.Shards))
 	for _, shard := range s.Config().Pinned {
 		isPinned[shard] = true
 	}
@@ -146,7 +154,7 @@ func (c MoveShards) assignment(s *State) (owners []raft.GroupID, pinned []shardm
 }
 
 func (c MoveShards) applyTo(d *draft) any {
-	if err := c.check(&d.State); err != nil {
+	if err := CheckMoveShards(c, &d.State); err != nil {
 		return err
 	}
 	before := d.Config()
@@ -171,7 +179,7 @@ func (c MoveShards) applyTo(d *draft) any {
 		switch current := d.Shards[r.Shard]; {
 		case isMoving && m.To == r.To && !m.Cancel:
 			ordered.Move = m.ID
-		case !isMoving && current.Group != r.To && len(moving) < activeMovesMax:
+		case !isMoving && current.Group != r.To && len(moving) < ActiveMovesMax:
 			_, wasPinned := slices.BinarySearch(before.Pinned, r.Shard)
 			ordered.Move = d.startMove(StartMove{Shard: r.Shard, From: current.Group, To: r.To, Generation: current.Generation}, reason, wasPinned)
 			return ordered
@@ -200,52 +208,4 @@ func (r Reassigned) overrule(d *draft, m Move) {
 func (m *Move) isOverruled(current Config) bool {
 	_, isPinned := slices.BinarySearch(current.Pinned, m.Shard)
 	return m.Cancel && isPinned && !m.Pinned
-}
-
-// checkRoom refuses the order if a shard cannot start to move, or if a disk would be too full after all moves.
-func (c MoveShards) checkRoom(s *State, o Observed) error {
-	if c.check(s) != nil {
-		return nil
-	}
-	before, moving := layoutOf(s, o.atLevel(s)), s.MovingShards()
-	growth := make(map[raft.NodeID]int64)
-	for _, r := range c.Shards {
-		from, owner := s.Shards[r.Shard].Group, s.owners()[r.Shard]
-		if r.To == 0 || r.To == owner {
-			continue
-		}
-		for _, node := range before.groupUse(r.To).nodes {
-			growth[node] += before.sizes.bytes[r.Shard]
-		}
-		for _, node := range before.groupUse(owner).nodes {
-			growth[node] -= before.sizes.bytes[r.Shard]
-		}
-		if m, isMoving := moving[r.Shard]; r.To == from || (isMoving && m.To == r.To) {
-			continue
-		}
-		if err := r.checkRoom(s, &before); err != nil {
-			return err
-		}
-	}
-	for _, n := range s.Nodes {
-		use := before.nodeUse(n.ID)
-		if room := max(0, use.room()+use.releasedBytes); growth[n.ID] > room {
-			return Stalef("there is no room for these shards: node %d (%s) would get %s more, and has room for %s. "+
-				"Move fewer shards, enlarge the disk or delete data first", n.ID, n.Name, bytesize.Text(growth[n.ID]), bytesize.Text(room))
-		}
-	}
-	return nil
-}
-
-// checkRoom refuses to move a shard that does not fit on a node of the group r.To.
-func (r Reassigned) checkRoom(s *State, l *layout) error {
-	bytes := l.sizes.bytes[r.Shard]
-	room, node := l.roomForMove(l.groupUse(s.Shards[r.Shard].Group).nodes, l.groupUse(r.To).nodes)
-	if bytes <= max(0, room) {
-		return nil
-	}
-	n, _ := s.node(node)
-	return Stalef("there is no room for shard %d in group %d: it has %s, and node %d (%s) has room for %s. "+
-		"A node in both groups holds the shard twice until the move ends. Wait for other copies, enlarge the disk or delete data first",
-		r.Shard, r.To, bytesize.Text(bytes), node, n.Name, bytesize.Text(max(0, room)))
 }

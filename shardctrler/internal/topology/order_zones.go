@@ -24,7 +24,7 @@ const leaderZoneRank = -0.25
 
 func zoneRuleOf(s *State) zoneRule {
 	nodesByZone, withZone, placeable := make(map[string]int), 0, 0
-	for _, n := range nodesForZoneRule(s) {
+	for _, n := range NodesForZoneRule(s) {
 		nodesByZone[n.Zone]++
 	}
 	replicas, withoutZone := int(s.Policy.Replicas), nodesByZone[""]
@@ -59,34 +59,34 @@ func (r zoneRule) rank(zone string, others map[string]int) float64 {
 	return float64(fullest)
 }
 
-// nodesForZoneRule returns the nodes that keep their replicas. A node that is removed or drained does not. Nor does one
+// NodesForZoneRule returns the nodes that keep their replicas. A node that is removed or drained does not. Nor does one
 // that has kept failing for the time replace-after, unless too few others remain.
-func nodesForZoneRule(s *State) []Node {
+func NodesForZoneRule(s *State) []Node {
 	down, others := 0, 0
 	for _, n := range s.Nodes {
 		switch {
 		case n.State == shardmap.NodeRemoved:
-		case n.State != shardmap.NodeDown || s.maintenances.has(n.ID):
+		case n.State != shardmap.NodeDown || s.maintenances.Has(n.ID):
 			others++
-		case s.holdsData(n.ID):
+		case HoldsData(s, n.ID):
 			down++
 		}
 	}
 	tooManyDown := down > max(1, (down+others)/3)
-	nodes := without(s.Nodes, func(n Node) bool {
-		isReplaced := n.State == shardmap.NodeDown && !s.maintenances.has(n.ID) && !tooManyDown && hasNoTimeLeft(s, n)
+	nodes := Without(s.Nodes, func(n Node) bool {
+		isReplaced := n.State == shardmap.NodeDown && !s.maintenances.Has(n.ID) && !tooManyDown && hasNoTimeLeft(s, n)
 		return n.State == shardmap.NodeRemoved || n.Drain || isReplaced
 	})
-	reliable := without(nodes, func(n Node) bool {
-		_, onProbation := s.probation(n.ID)
+	reliable := Without(nodes, func(n Node) bool {
+		_, onProbation := ProbationOf(s, n.ID)
 		return onProbation
 	})
 	if tooManyDown || uint64(len(reliable)) < s.Policy.Replicas {
 		return nodes
 	}
-	return without(nodes, func(n Node) bool {
-		r, onProbation := s.probation(n.ID)
-		return onProbation && !s.maintenances.has(n.ID) && r.lastFailureAt()-r.Since >= s.Policy.replaceAfter().Milliseconds()
+	return Without(nodes, func(n Node) bool {
+		r, onProbation := ProbationOf(s, n.ID)
+		return onProbation && !s.maintenances.Has(n.ID) && LastFailureAt(r)-r.Since >= ReplaceAfter(s.Policy).Milliseconds()
 	})
 }
 
@@ -97,19 +97,19 @@ func hasNoTimeLeft(s *State, n Node) bool {
 		silenceUntilDownMs = 5_000
 		soonMs             = 60_000
 	)
-	r, onProbation := s.probation(n.ID)
+	r, onProbation := ProbationOf(s, n.ID)
 	silentSince := n.Since - silenceUntilDownMs
-	if !onProbation || silentSince-r.lastFailureAt() >= soonMs {
-		return s.Policy.replaceAfter() <= 0
+	if !onProbation || silentSince-LastFailureAt(r) >= soonMs {
+		return ReplaceAfter(s.Policy) <= 0
 	}
 	failingFor := time.Duration(max(0, silentSince-r.Since)) * time.Millisecond
-	return (s.Policy.replaceAfter() - failingFor).Round(time.Second) <= 0
+	return (ReplaceAfter(s.Policy) - failingFor).Round(time.Second) <= 0
 }
 
-// checkZones refuses a move that the planner would have to undo for the sake of the zones.
-func (c MoveReplica) checkZones(s *State, g Group) error {
+// CheckZones refuses a move that the planner would have to undo for the sake of the zones.
+func CheckZones(c MoveReplica, s *State, g Group) error {
 	zoneOf := func(id raft.NodeID) string {
-		n, _ := s.node(id)
+		n, _ := NodeOf(s, id)
 		return n.Zone
 	}
 	others := make(map[string]int)

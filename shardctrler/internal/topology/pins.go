@@ -35,7 +35,7 @@ func (p earlierPins) store(d *draft) {
 // isPinnedInPlace reports whether a shard is pinned to the group that serves it, or was until an unfinished order.
 func isPinnedInPlace(s *State, shard shardmap.ShardID) bool {
 	config := s.Config()
-	if _, isPinned := slices.BinarySearch(config.Pinned, shard); isPinned && config.owner(shard) == s.Shards[shard].Group {
+	if _, isPinned := slices.BinarySearch(config.Pinned, shard); isPinned && OwnerOf(&config, shard) == s.Shards[shard].Group {
 		return true
 	}
 	return s.earlierPins.has(s, shard)
@@ -81,7 +81,7 @@ func earlierPinsOfMoves(s *State) (pins earlierPins) {
 	config := s.Config()
 	for _, m := range s.Moves {
 		_, isPinned := slices.BinarySearch(config.Pinned, m.Shard)
-		if m.State == MoveOrdered && m.Pinned && isPinned && config.owner(m.Shard) == m.To {
+		if m.State == MoveOrdered && m.Pinned && isPinned && OwnerOf(&config, m.Shard) == m.To {
 			pins = append(pins, Reassigned{Shard: m.Shard, To: m.From})
 		}
 	}
@@ -99,7 +99,7 @@ func (c MoveShards) supersede(d *draft) {
 	for _, r := range c.Shards {
 		targets[r.Shard] = r.To
 	}
-	earlierPins(without(d.earlierPins, func(pin Reassigned) bool {
+	earlierPins(Without(d.earlierPins, func(pin Reassigned) bool {
 		to, isNamed := targets[pin.Shard]
 		return isNamed && to == 0
 	})).store(d)

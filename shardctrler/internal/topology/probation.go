@@ -10,14 +10,14 @@ import (
 )
 
 // This file records the failures of nodes, and decides which nodes are on probation. What the planner does with
-// those nodes is in plan_probation.go. The commands and the record need feature level 5.
+// those nodes is in planner/plan_probation.go. The commands and the record need feature level 5.
 
-// A node is put on probation if it fails probationFailures times within probationTime, or once severely. It stays
-// there until it has not failed for probationTime.
+// A node is put on probation if it fails probationFailures times within ProbationTime, or once severely. It stays
+// there until it has not failed for ProbationTime.
 // All replicas must apply the same rule, so a change needs a new feature level.
 const (
 	probationFailures = 3
-	probationTime     = 15 * time.Minute
+	ProbationTime     = 15 * time.Minute
 )
 
 // Failure is a crash or another sign of an unreliable node, as the node itself reports it.
@@ -47,42 +47,43 @@ type FailureRecord struct {
 	Since int64
 }
 
-func (r FailureRecord) onProbation() bool { return r.Count > 0 }
+// OnProbation reports whether the record's node is on probation.
+func OnProbation(r FailureRecord) bool { return r.Count > 0 }
 
-// lastFailureAt returns the time of the latest failure.
-func (r FailureRecord) lastFailureAt() int64 {
+// LastFailureAt returns the time of the latest failure.
+func LastFailureAt(r FailureRecord) int64 {
 	if len(r.Times) == 0 {
 		return 0
 	}
 	return r.Times[len(r.Times)-1]
 }
 
-// endsAt returns when the probation ends if the node does not fail again.
-func (r FailureRecord) endsAt() int64 { return r.lastFailureAt() + probationTime.Milliseconds() }
+// ProbationEnd returns when the probation ends if the node does not fail again.
+func ProbationEnd(r FailureRecord) int64 { return LastFailureAt(r) + ProbationTime.Milliseconds() }
 
-// countRecent counts the failures within probationTime before now.
+// countRecent counts the failures within ProbationTime before now.
 func (r FailureRecord) countRecent(now int64) (n int) {
 	for _, failedAt := range r.Times {
-		if now-failedAt < probationTime.Milliseconds() {
+		if now-failedAt < ProbationTime.Milliseconds() {
 			n++
 		}
 	}
 	return n
 }
 
-// text says why a node is on probation, and until when. It is stored in events, so it must not change.
-func (r FailureRecord) text() string {
+// ProbationText says why a node is on probation, and until when. It is stored in events, so it must not change.
+func ProbationText(r FailureRecord) string {
 	if r.Count == 1 {
-		return fmt.Sprintf("on probation until %s: it reported %s at %s", TimeText(r.endsAt()/1000*1000), r.Cause, TimeText(r.Since/1000*1000))
+		return fmt.Sprintf("on probation until %s: it reported %s at %s", TimeText(ProbationEnd(r)/1000*1000), r.Cause, TimeText(r.Since/1000*1000))
 	}
 	return fmt.Sprintf("on probation until %s: it has failed %d times since %s, most recently with %s",
-		TimeText(r.endsAt()/1000*1000), r.Count, TimeText(r.Since/1000*1000), r.Cause)
+		TimeText(ProbationEnd(r)/1000*1000), r.Count, TimeText(r.Since/1000*1000), r.Cause)
 }
 
-// probation returns the record of a node, and whether the node is on probation.
-func (s *State) probation(id raft.NodeID) (FailureRecord, bool) {
-	r, _ := find(s.Failures, id)
-	return r, r.onProbation()
+// ProbationOf returns the record of a node, and whether the node is on probation.
+func ProbationOf(s *State, id raft.NodeID) (FailureRecord, bool) {
+	r, _ := Find(s.Failures, id)
+	return r, OnProbation(r)
 }
 
 // ReportFailures records failures of a node, the oldest first. It skips those that are recorded already. Its result
@@ -108,12 +109,12 @@ func (EndProbation) tag() byte   { return tagEndProbation }
 
 // NewFailures returns those of a node's failures that are recent and not recorded yet.
 func (s *State) NewFailures(id raft.NodeID, reported []Failure) (unrecorded []Failure) {
-	if n, known := s.node(id); !known || n.State == shardmap.NodeRemoved {
+	if n, known := NodeOf(s, id); !known || n.State == shardmap.NodeRemoved {
 		return nil
 	}
-	r, _ := find(s.Failures, id)
+	r, _ := Find(s.Failures, id)
 	for _, f := range reported {
-		if f.Number > r.Number && f.Age < probationTime {
+		if f.Number > r.Number && f.Age < ProbationTime {
 			unrecorded = append(unrecorded, f)
 			r.Number = f.Number
 		}
@@ -124,7 +125,7 @@ func (s *State) NewFailures(id raft.NodeID, reported []Failure) (unrecorded []Fa
 // ExpiredProbations returns the commands that end the probations whose time is up.
 func (s *State) ExpiredProbations(now time.Time) (commands []Command) {
 	for _, r := range s.Failures {
-		if r.onProbation() && now.UnixMilli() >= r.endsAt() {
+		if OnProbation(r) && now.UnixMilli() >= ProbationEnd(r) {
 			commands = append(commands, EndProbation{Node: r.Node, Number: r.Number})
 		}
 	}
@@ -133,9 +134,9 @@ func (s *State) ExpiredProbations(now time.Time) (commands []Command) {
 
 func (d *draft) reportFailures(c ReportFailures) {
 	for _, f := range d.NewFailures(c.Node, c.Failures) {
-		if d.maintenances.has(c.Node) {
+		if d.maintenances.Has(c.Node) {
 			// Record only the number, so that the failure does not count after the maintenance either.
-			r, _ := d.probation(c.Node)
+			r, _ := ProbationOf(&d.State, c.Node)
 			r.Node, r.Number = c.Node, f.Number
 			put(d, &d.Failures, r)
 			continue
@@ -146,24 +147,24 @@ func (d *draft) reportFailures(c ReportFailures) {
 }
 
 func (d *draft) reportAbsence(c ReportAbsence) {
-	if n, known := d.node(c.Node); known && n.State != shardmap.NodeRemoved && !d.maintenances.has(n.ID) {
-		r, _ := d.probation(c.Node)
+	if n, known := NodeOf(&d.State, c.Node); known && n.State != shardmap.NodeRemoved && !d.maintenances.Has(n.ID) {
+		r, _ := ProbationOf(&d.State, c.Node)
 		d.addFailure(c.Node, Failure{Number: r.Number, Cause: "a loss of contact"})
 		d.reviewProbation(c.Node, false /* severe */)
 	}
 }
 
 func (d *draft) addFailure(id raft.NodeID, f Failure) {
-	r, onProbation := d.probation(id)
-	failedAt := max(r.lastFailureAt(), d.Time-max(0, f.Age.Milliseconds()))
-	r.Node, r.Number, r.Cause = id, f.Number, clip(f.Cause)
+	r, onProbation := ProbationOf(&d.State, id)
+	failedAt := max(LastFailureAt(r), d.Time-max(0, f.Age.Milliseconds()))
+	r.Node, r.Number, r.Cause = id, f.Number, Clip(f.Cause)
 	r.Times = append(slices.Clone(r.Times), failedAt)
 	r.Times = r.Times[max(0, len(r.Times)-probationFailures):]
 	if onProbation {
 		// Add no event, because a crash loop would push all other events out of the event log.
 		r.Count++
 	} else {
-		d.addEvent("node-failure", subjectNode(id), "it has had "+r.Cause)
+		d.addEvent("node-failure", SubjectNode(id), "it has had "+r.Cause)
 	}
 	put(d, &d.Failures, r)
 }
@@ -177,7 +178,7 @@ func (d *draft) reviewProbation(id raft.NodeID, severe bool) {
 		}
 		return
 	}
-	r, onProbation := d.probation(id)
+	r, onProbation := ProbationOf(&d.State, id)
 	recentCount := r.countRecent(d.Time)
 	isTolerable := recentCount < probationFailures && !severe
 	if onProbation || recentCount == 0 || isTolerable {
@@ -186,7 +187,7 @@ func (d *draft) reviewProbation(id raft.NodeID, severe bool) {
 	r.Count, r.Since = uint64(recentCount), r.Times[len(r.Times)-recentCount]
 	put(d, &d.Failures, r)
 	d.mapChanged()
-	d.addEvent("probation", subjectNode(id), r.text())
+	d.addEvent("probation", SubjectNode(id), ProbationText(r))
 }
 
 // mostNodesFail reports whether more than half of the nodes are on probation, or would be with one more failure. The
@@ -195,10 +196,10 @@ func (d *draft) reviewProbation(id raft.NodeID, severe bool) {
 func (s *State) mostNodesFail() bool {
 	failing, others := 0, 0
 	for _, n := range s.Nodes {
-		switch r, onProbation := s.probation(n.ID); {
+		switch r, onProbation := ProbationOf(s, n.ID); {
 		case onProbation || r.countRecent(s.Time) >= probationFailures-1:
 			failing++
-		case s.IsUp(n.ID), n.State == shardmap.NodeDown && s.holdsData(n.ID):
+		case s.IsUp(n.ID), n.State == shardmap.NodeDown && HoldsData(s, n.ID):
 			others++
 		}
 	}
@@ -206,19 +207,19 @@ func (s *State) mostNodesFail() bool {
 }
 
 func (d *draft) endProbation(c EndProbation) {
-	if r, _ := d.probation(c.Node); r.Number == c.Number {
-		d.liftProbation(c.Node, fmt.Sprintf("it has reported no failure for %v", probationTime))
+	if r, _ := ProbationOf(&d.State, c.Node); r.Number == c.Number {
+		d.liftProbation(c.Node, fmt.Sprintf("it has reported no failure for %v", ProbationTime))
 	}
 }
 
 // liftProbation ends the probation of a node, if it is on probation. Its recent failures still count toward another
 // probation.
 func (d *draft) liftProbation(id raft.NodeID, reason string) {
-	if r, onProbation := d.probation(id); onProbation {
+	if r, onProbation := ProbationOf(&d.State, id); onProbation {
 		r.Count, r.Since = 0, 0
 		put(d, &d.Failures, r)
 		d.mapChanged()
-		d.addEvent("probation-ended", subjectNode(id), reason)
+		d.addEvent("probation-ended", SubjectNode(id), reason)
 	}
 }
 
@@ -232,4 +233,26 @@ func (d *draft) setFailuresBack() {
 		}
 		put(d, &d.Failures, r)
 	}
+}
+
+// If a node on probation goes down within ShortUptime of its last failure, that counts as a continuation of its
+// failures, not as a new outage.
+const ShortUptime = time.Minute
+
+// IsTrusted reports whether a node is not on probation.
+func IsTrusted(s *State, id raft.NodeID) bool {
+	_, onProbation := ProbationOf(s, id)
+	return !onProbation
+}
+
+// AllowedSilence returns how long a node that is down may be silent before its replicas are replaced. If a node on
+// probation goes down within ShortUptime, the time since its first failure counts toward replace-after.
+func AllowedSilence(s *State, n Node) time.Duration {
+	record, onProbation := ProbationOf(s, n.ID)
+	silentSince := n.Since - DownAfter.Milliseconds()
+	if !onProbation || silentSince-LastFailureAt(record) >= ShortUptime.Milliseconds() {
+		return ReplaceAfter(s.Policy)
+	}
+	failingFor := time.Duration(max(0, silentSince-record.Since)) * time.Millisecond
+	return max(0, ReplaceAfter(s.Policy)-failingFor).Round(time.Second)
 }

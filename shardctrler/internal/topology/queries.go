@@ -15,9 +15,9 @@ func (s *State) FeatureLevel() uint32 { return max(protocol.Lowest, s.Level) }
 // Has reports whether the cluster's feature level is at least the given one.
 func (s *State) Has(level uint32) bool { return s.FeatureLevel() >= level }
 
-// node finds a node by ID.
-func (s *State) node(id raft.NodeID) (Node, bool) {
-	return find(s.Nodes, id)
+// NodeOf finds a node by ID.
+func NodeOf(s *State, id raft.NodeID) (Node, bool) {
+	return Find(s.Nodes, id)
 }
 
 // byRandomID finds the node with the given random ID.
@@ -40,34 +40,34 @@ func (s *State) byName(name string) (Node, bool) {
 
 // IsUp reports whether a node is up or being drained.
 func (s *State) IsUp(id raft.NodeID) bool {
-	n, ok := s.node(id)
+	n, ok := NodeOf(s, id)
 	return ok && (n.State == shardmap.NodeUp || n.State == shardmap.NodeDraining)
 }
 
 // Group finds a group by ID.
 func (s *State) Group(id raft.GroupID) (Group, bool) {
-	return find(s.Groups, id)
+	return Find(s.Groups, id)
 }
 
-// placement returns what operators have decided about the replicas of a group.
-func (s *State) placement(id raft.GroupID) Placement {
-	p, _ := find(s.Placements, id)
+// PlacementOf returns what operators have decided about the replicas of a group.
+func PlacementOf(s *State, id raft.GroupID) Placement {
+	p, _ := Find(s.Placements, id)
 	p.Group = id
 	return p
 }
 
-// dataGroups returns all groups except the config group.
-func (s *State) dataGroups() []Group {
+// DataGroups returns all groups except the config group.
+func DataGroups(s *State) []Group {
 	if len(s.Groups) > 0 && s.Groups[0].ID == raft.ConfigGroup {
 		return s.Groups[1:]
 	}
 	return s.Groups
 }
 
-// servingGroups returns the groups that should have shards, sorted by ID.
-func (s *State) servingGroups() []raft.GroupID {
+// ServingGroups returns the groups that should have shards, sorted by ID.
+func ServingGroups(s *State) []raft.GroupID {
 	var groups []raft.GroupID
-	for _, g := range s.dataGroups() {
+	for _, g := range DataGroups(s) {
 		if !g.Leaving {
 			groups = append(groups, g.ID)
 		}
@@ -77,7 +77,7 @@ func (s *State) servingGroups() []raft.GroupID {
 
 // Operation finds a pending operation by ID.
 func (s *State) Operation(id OperationID) (Operation, bool) {
-	return find(s.Operations, id)
+	return Find(s.Operations, id)
 }
 
 // PendingFor finds the pending operation on a group; there is at most one.
@@ -88,20 +88,6 @@ func (s *State) PendingFor(id raft.GroupID) (Operation, bool) {
 		}
 	}
 	return Operation{}, false
-}
-
-// groupsWithPending returns the groups with a pending operation, except Settle, which any other operation may replace.
-func (s *State) groupsWithPending() map[raft.GroupID]bool {
-	pending := make(map[raft.GroupID]bool, len(s.Operations))
-	for _, o := range s.Operations {
-		if _, isSettle := o.Body.(Settle); isSettle {
-			continue
-		}
-		if group, ok := o.Group(); ok {
-			pending[group] = true
-		}
-	}
-	return pending
 }
 
 // MembershipsChanging reports whether any group has a learner or a pending change of its
@@ -139,10 +125,10 @@ func (s *State) Query(num shardmap.ConfigNum) (Config, error) {
 	return s.Configs[num-s.Configs[0].Num], nil
 }
 
-// owners returns the group that each shard is assigned to. If the config group was recovered from before its first
+// Owners returns the group that each shard is assigned to. If the config group was recovered from before its first
 // config, there is no config, or at feature level 1 a config without owners. Each shard is then assigned to the
 // group that serves it.
-func (s *State) owners() []raft.GroupID {
+func Owners(s *State) []raft.GroupID {
 	if owners := s.Config().Owners; len(owners) > 0 {
 		return owners
 	}
@@ -164,8 +150,8 @@ func (s *State) ShardsOf(group raft.GroupID) []shardmap.ShardID {
 	return shards
 }
 
-// shardCounts returns how many shards each group serves.
-func (s *State) shardCounts() map[raft.GroupID]int {
+// ShardCounts returns how many shards each group serves.
+func ShardCounts(s *State) map[raft.GroupID]int {
 	counts := make(map[raft.GroupID]int, len(s.Groups))
 	for _, a := range s.Shards {
 		counts[a.Group]++
@@ -175,7 +161,7 @@ func (s *State) shardCounts() map[raft.GroupID]int {
 
 // Move finds a move.
 func (s *State) Move(id OperationID) (Move, bool) {
-	return find(s.Moves, id)
+	return Find(s.Moves, id)
 }
 
 // MovingShards returns the active moves by shard.
@@ -189,8 +175,8 @@ func (s *State) MovingShards() map[shardmap.ShardID]Move {
 	return moving
 }
 
-// moveOf finds the active move of a shard.
-func (s *State) moveOf(shard shardmap.ShardID) (Move, bool) {
+// MoveOf finds the active move of a shard.
+func MoveOf(s *State, shard shardmap.ShardID) (Move, bool) {
 	for i := range s.Moves {
 		if m := &s.Moves[i]; m.Shard == shard && m.Active() {
 			return *m, true
@@ -216,7 +202,7 @@ func (s *State) MovesToPlan() (n int) {
 	if len(s.Configs) == 0 {
 		return 0
 	}
-	moving, owners := s.MovingShards(), s.owners()
+	moving, owners := s.MovingShards(), Owners(s)
 	for i, assignment := range s.Shards {
 		if _, ok := moving[shardmap.ShardID(i)]; !ok && assignment.Group != owners[i] {
 			n++
@@ -225,20 +211,9 @@ func (s *State) MovesToPlan() (n int) {
 	return n
 }
 
-// stalledGroups returns the sources and targets of stalled moves.
-func (s *State) stalledGroups() map[raft.GroupID]bool {
-	groups := make(map[raft.GroupID]bool)
-	for i := range s.Moves {
-		if m := &s.Moves[i]; m.Active() && m.Stalled {
-			groups[m.From], groups[m.To] = true, true
-		}
-	}
-	return groups
-}
-
 // doubt finds the Doubt of a group.
 func (s *State) doubt(id raft.GroupID) (Doubt, bool) {
-	return find(s.Doubts, id)
+	return Find(s.Doubts, id)
 }
 
 // Unsettled reports whether a group is in doubt after a recovery, and its shards still have to be compared with the
@@ -248,18 +223,8 @@ func (s *State) Unsettled(id raft.GroupID) bool {
 	return inDoubt && !doubt.Settled
 }
 
-// allShardsLocated reports whether every shard is known to be in the group that the table names.
-func (s *State) allShardsLocated() bool {
-	if len(s.Doubts) == 0 {
-		return true
-	}
-	return len(s.missingShards()) == 0 && !slices.ContainsFunc(s.Shards, func(assignment shardmap.Assignment) bool {
-		return assignment.Group == 0 || s.Unsettled(assignment.Group)
-	})
-}
-
-// missingShards returns the shards that no group has, as far as is known.
-func (s *State) missingShards() map[shardmap.ShardID]bool {
+// MissingShards returns the shards that no group has, as far as is known.
+func MissingShards(s *State) map[shardmap.ShardID]bool {
 	missing := make(map[shardmap.ShardID]bool)
 	for _, doubt := range s.Doubts {
 		for _, shard := range doubt.Missing {
@@ -308,11 +273,11 @@ func (s *State) Map() *shardmap.Map {
 	m.ClusterName, m.Hash = s.Policy.ClusterName, s.Policy.Hash
 	m.KeyspaceEvents = s.Policy.KeyspaceEvents
 	for _, g := range s.Groups {
-		m.Groups = append(m.Groups, shardmap.Group{ID: g.ID, Members: g.Members, Preferred: s.firstToAsk(g), Epoch: g.Epoch})
+		m.Groups = append(m.Groups, shardmap.Group{ID: g.ID, Members: g.Members, Preferred: FirstToAsk(s, g), Epoch: g.Epoch})
 	}
 	for _, n := range s.Nodes {
 		if n.State != shardmap.NodeRemoved {
-			_, onProbation := s.probation(n.ID)
+			_, onProbation := ProbationOf(s, n.ID)
 			m.Nodes = append(m.Nodes, shardmap.Node{ID: n.ID, Name: n.Name, Zone: n.Zone, State: n.State,
 				Addr: n.Addr, GossipAddr: n.GossipAddr, RespAddr: n.RespAddr, HTTPAddr: n.HTTPAddr, OnProbation: onProbation})
 		}

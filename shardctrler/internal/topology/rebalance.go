@@ -43,13 +43,13 @@ func (d *draft) commitRebalance(o Operation, b Rebalance) error {
 	o = d.withID(o)
 	for _, g := range b.Add {
 		created, _ := d.Group(d.createGroup(g, false /* initial */))
-		d.addOperationEvent(o, "add-group", subjectGroup(created.ID), "replicas "+membersText(created.Members).String())
+		d.addOperationEvent(o, "add-group", SubjectGroup(created.ID), "replicas "+MembersText(created.Members).String())
 	}
 	for _, id := range b.Remove {
 		g, _ := d.Group(id)
 		g.Leaving = true
 		d.putGroup(g)
-		d.addOperationEvent(o, "remove-group", subjectGroup(id), "its shards go to others")
+		d.addOperationEvent(o, "remove-group", SubjectGroup(id), "its shards go to others")
 	}
 	d.addConfig(o.Reason, owners, d.Config().Pinned)
 	d.Configs[len(d.Configs)-1].Balancing = d.Has(protocol.Level6)
@@ -66,10 +66,10 @@ func (s *State) checkRebalance(b Rebalance) ([]raft.GroupID, error) {
 		return nil, Stalef("it was planned for config %d, and it is %d", b.Config, s.Config().Num)
 	case len(b.Add)+len(b.Remove) > 0 && !s.Policy.AutoGroups:
 		return nil, Stalef("the number of groups is fixed")
-	case len(s.Groups)+len(b.Add) > groupsMax:
+	case len(s.Groups)+len(b.Add) > GroupsMax:
 		return nil, Invalidf("%d more groups are too many", len(b.Add))
 	}
-	serving := s.servingGroups()
+	serving := ServingGroups(s)
 	for _, id := range b.Remove {
 		i, serves := slices.BinarySearch(serving, id)
 		if !serves {
@@ -95,7 +95,7 @@ func (s *State) checkRebalance(b Rebalance) ([]raft.GroupID, error) {
 // ownersAfter returns the owners of the current config with the given shards reassigned. Their new groups must
 // be among the serving groups, whose list must be sorted.
 func (s *State) ownersAfter(shards []Reassigned, serving []raft.GroupID) ([]raft.GroupID, error) {
-	owners, pinned := slices.Clone(s.ownersForNewConfig()), s.Holds.fixedShards(s.Config().Pinned)
+	owners, pinned := slices.Clone(s.ownersForNewConfig()), FixedShards(&s.Holds, s.Config().Pinned)
 	for _, r := range shards {
 		if _, serves := slices.BinarySearch(serving, r.To); uint64(r.Shard) >= uint64(len(owners)) || !serves {
 			return nil, Stalef("shard %d cannot go to group %d", r.Shard, r.To)

@@ -99,8 +99,8 @@ func search[T storedElement](s []T, id uint64) (int, bool) {
 	return slices.BinarySearchFunc(s, id, func(v T, id uint64) int { return cmp.Compare(v.key().id, id) })
 }
 
-// find returns the element with the given ID in the sorted slice s.
-func find[T storedElement, ID ~uint64](s []T, id ID) (found T, ok bool) {
+// Find returns the element with the given ID in the sorted slice s.
+func Find[T storedElement, ID ~uint64](s []T, id ID) (found T, ok bool) {
 	i, ok := search(s, uint64(id))
 	if ok {
 		found = s[i]
@@ -195,7 +195,7 @@ func (c *codec) record(s *State, k recordKey) bool {
 		codeList(c, (*[]Reassigned)(&s.earlierPins), c.reassigned)
 		return len(s.earlierPins) > 0
 	case recordMaintenance:
-		return codeElement(c, (*[]maintenance)(&s.maintenances), k, c.maintenance)
+		return codeElement(c, (*[]Maintenance)(&s.maintenances), k, c.maintenance)
 	case recordZoneArrival:
 		c.fields(&s.zonesArriveUntil)
 		return s.zonesArriveUntil != 0
@@ -230,7 +230,7 @@ func codeElement[T storedElement](c *codec, s *[]T, k recordKey, fields func(*T)
 		fields(&(*s)[len(*s)-1])
 		return true
 	}
-	v, ok := find(*s, k.id)
+	v, ok := Find(*s, k.id)
 	if ok {
 		fields(&v)
 	}
@@ -251,9 +251,9 @@ func (c *codec) page(shards *[]shardmap.Assignment, number uint64) bool {
 	return len(page) > 0
 }
 
-// check returns an error if the parts of the state contradict each other. A config without owners is valid; see
+// CheckState returns an error if the parts of the state contradict each other. A config without owners is valid; see
 // State.owners.
-func (s *State) check() error {
+func CheckState(s *State) error {
 	for _, c := range s.Configs {
 		hasWrongOwners := len(c.Owners) != len(s.Shards) && (len(c.Owners) != 0 || len(c.Pinned) != 0)
 		hasUnknownPin := len(c.Pinned) > 0 && uint64(c.Pinned[len(c.Pinned)-1]) >= uint64(len(s.Shards))

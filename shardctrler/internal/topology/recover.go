@@ -102,7 +102,7 @@ func (d *draft) adoptGroup(c AdoptGroup) error {
 	}
 	d.putGroup(g)
 	d.putDoubt(Doubt{Group: g.ID, Members: true})
-	d.addEvent("adopt-group", subjectGroup(g.ID), fmt.Sprintf("it was made by what the config group has lost: replicas %s", membersText(g.Members)))
+	d.addEvent("adopt-group", SubjectGroup(g.ID), fmt.Sprintf("it was made by what the config group has lost: replicas %s", MembersText(g.Members)))
 	return nil
 }
 
@@ -110,7 +110,7 @@ func (d *draft) adoptGroup(c AdoptGroup) error {
 // they register again.
 func (d *draft) addUnknownNodes(members []shardmap.Member) {
 	for _, m := range members {
-		if _, known := d.node(m.Node); !known && d.Lost.Nodes.contains(uint64(m.Node)) {
+		if _, known := NodeOf(&d.State, m.Node); !known && d.Lost.Nodes.contains(uint64(m.Node)) {
 			d.putNode(Node{ID: m.Node, Registration: Registration{Name: fmt.Sprintf("node-%d-of-before", m.Node)}, State: shardmap.NodeDown, Since: d.Time})
 		}
 	}
@@ -128,13 +128,13 @@ func (d *draft) recoverGroup(c RecoverGroup) error {
 	case c.Group == raft.ConfigGroup:
 		return Invalidf("group %d is the config group, and it has a majority: it needs no recovery", c.Group)
 	case !ok:
-		return Invalidf("there is no group %d; the groups are %s", c.Group, groupsText(d.dataGroups()))
+		return Invalidf("there is no group %d; the groups are %s", c.Group, GroupsText(DataGroups(&d.State)))
 	case !g.Born:
 		return Stalef("group %d has no data yet: remove it with `flotilla group remove %d`", c.Group, c.Group)
 	case !d.IsUp(c.Node):
 		return Stalef("node %d is not up", c.Node)
 	case !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == c.Node && m.Replica == c.Replica }):
-		return Invalidf("node %d has no replica %d of group %d; the members (replica@node) are %s", c.Node, c.Replica, g.ID, membersText(g.Members))
+		return Invalidf("node %d has no replica %d of group %d; the members (replica@node) are %s", c.Node, c.Replica, g.ID, MembersText(g.Members))
 	}
 	lastEpoch := g.Epoch
 	if o, pending := d.PendingFor(g.ID); pending {
@@ -154,7 +154,7 @@ func (d *draft) recoverGroup(c RecoverGroup) error {
 		d.endOperation(o, false /* done */, "the group is recovered")
 	}
 	d.addPending(Operation{At: d.Time, Decision: d.decision,
-		Reason: fmt.Sprintf("an operator has group %d go on from replica %d at node %d alone, of %s", g.ID, c.Replica, c.Node, membersText(g.Members)),
+		Reason: fmt.Sprintf("an operator has group %d go on from replica %d at node %d alone, of %s", g.ID, c.Replica, c.Node, MembersText(g.Members)),
 		Body:   Recover{Group: g.ID, Node: c.Node, Replica: c.Replica, Epoch: lastEpoch + RecoverEpochs, Floor: g.LastReplica + 1}})
 	return nil
 }

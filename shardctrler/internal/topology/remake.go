@@ -70,7 +70,7 @@ func (s *State) checkShardExists(shard shardmap.ShardID) error {
 // remade, and returns an error if any other must not be remade.
 func (s *State) remakeTargets(shards []shardmap.ShardID) (map[raft.GroupID][]shardmap.ShardID, error) {
 	targets := make(map[raft.GroupID][]shardmap.ShardID)
-	owners := s.owners()
+	owners := Owners(s)
 	for _, shard := range slices.Compact(slices.Sorted(slices.Values(shards))) {
 		if err := s.checkShardExists(shard); err != nil {
 			return nil, err
@@ -120,9 +120,9 @@ func (d *draft) remakeShards(shards []shardmap.ShardID) error {
 		doubt.Settled = false
 		d.putDoubt(doubt)
 		if len(remade) == 1 {
-			d.addEvent("remake-shard", subjectShard(remade[0]), fmt.Sprintf("an operator has it begin without keys at group %d: nobody has them any more", to))
+			d.addEvent("remake-shard", SubjectShard(remade[0]), fmt.Sprintf("an operator has it begin without keys at group %d: nobody has them any more", to))
 		} else {
-			d.addEvent("remake-shard", subjectGroup(to), fmt.Sprintf("an operator has %d lost shards recreated without keys: %s", len(remade), IDsText(remade)))
+			d.addEvent("remake-shard", SubjectGroup(to), fmt.Sprintf("an operator has %d lost shards recreated without keys: %s", len(remade), IDsText(remade)))
 		}
 	}
 	return nil

@@ -11,11 +11,11 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// scene holds all inputs of a decision: the state and what the planner observed. It is stored with the
+// Scene holds all inputs of a decision: the state and what the planner observed. It is stored with the
 // decision, so that the decision can be explained and replayed later.
-type scene struct {
-	state    *State
-	observed Observed
+type Scene struct {
+	State    *State
+	Observed Observed
 }
 
 // The first byte of an encoded scene says whether it is compressed.
@@ -31,7 +31,7 @@ func encodeScene(s *State, o Observed) []byte {
 	trimmed, config := *s, s.Config()
 	trimmed.Configs = s.Configs[max(0, len(s.Configs)-1):]
 	trimmed.Moves = slices.DeleteFunc(slices.Clone(s.Moves), func(m Move) bool {
-		mayBeCancelled := s.Has(protocol.Level7) && m.isInterrupted(s) && config.owner(m.Shard) == m.To
+		mayBeCancelled := s.Has(protocol.Level7) && m.isInterrupted(s) && OwnerOf(&config, m.Shard) == m.To
 		return !m.Active() && !mayBeCancelled
 	})
 	c.scene(&trimmed, &o)
@@ -81,7 +81,7 @@ func (c *codec) scene(s *State, o *Observed) {
 		}
 		if s.Has(protocol.Level7) {
 			c.speeds(s, o)
-			codeList(c, (*[]maintenance)(&s.maintenances), c.maintenance)
+			codeList(c, (*[]Maintenance)(&s.maintenances), c.maintenance)
 			codeList(c, (*[]Reassigned)(&s.earlierPins), c.reassigned)
 			c.fields(&s.zonesArriveUntil)
 			c.costs(o)
@@ -118,24 +118,25 @@ func packScene(s *State, o Observed) []byte {
 	return packed.Bytes()
 }
 
-func decodeScene(b []byte) (scene, error) {
+// DecodeScene decodes the stored inputs of a decision.
+func DecodeScene(b []byte) (Scene, error) {
 	if len(b) == 0 {
-		return scene{}, fmt.Errorf("its inputs were too large to store")
+		return Scene{}, fmt.Errorf("its inputs were too large to store")
 	}
 	c := &codec{b: b[1:], reading: true}
 	if b[0] == scenePacked {
 		plain, err := io.ReadAll(io.LimitReader(flate.NewReader(bytes.NewReader(b[1:])), sceneUnpackedMax))
 		if err != nil {
-			return scene{}, fmt.Errorf("%w: %w", errMalformed, err)
+			return Scene{}, fmt.Errorf("%w: %w", errMalformed, err)
 		}
 		c.b = plain
 	}
 	s, o := new(State), Observed{}
 	c.scene(s, &o)
 	if err := c.end(); err != nil {
-		return scene{}, err
+		return Scene{}, err
 	}
-	return scene{s, o}, s.check()
+	return Scene{s, o}, CheckState(s)
 }
 
 // withoutUnusedLoads returns the observation without the loads, unless a planned operation depends on them.
@@ -198,34 +199,6 @@ func (c *codec) learnerProgress(o *Observed) {
 			}
 		}
 	}
-}
-
-// atLevel returns the observation without the fields that a scene cannot store at the cluster's feature level. The
-// planner must not use those fields, or a replay would decide differently.
-func (o Observed) atLevel(s *State) Observed {
-	if s.Has(protocol.Level5) {
-		return o
-	}
-	o.Groups = slices.Clone(o.Groups)
-	for i, g := range o.Groups {
-		o.Groups[i] = g.withoutDamage()
-	}
-	o.ZonesArriving = false
-	o.Nodes = slices.Clone(o.Nodes)
-	for i := range o.Nodes {
-		o.Nodes[i].Millicores = 0
-	}
-	if s.Has(protocol.Level4) {
-		return o
-	}
-	o.Steady = 0
-	for i := range o.Nodes {
-		o.Nodes[i].Cores, o.Nodes[i].Disk = 0, Disk{}
-	}
-	for i := range o.Groups {
-		o.Groups[i].Cooling, o.Groups[i].Size = false, GroupSize{}
-	}
-	return o
 }
 
 func (c *codec) observedGroup(g *ObservedGroup) {

@@ -52,13 +52,13 @@ type Policy struct {
 	KeyspaceEvents string
 }
 
-// replaceAfterDefault is the default of Policy.ReplaceAfter.
-const replaceAfterDefault = 5 * time.Minute
+// ReplaceAfterDefault is the default of Policy.ReplaceAfter.
+const ReplaceAfterDefault = 5 * time.Minute
 
-// replaceAfter returns ReplaceAfter as a duration, or the default.
-func (p Policy) replaceAfter() time.Duration {
+// ReplaceAfter returns ReplaceAfter as a duration, or the default.
+func ReplaceAfter(p Policy) time.Duration {
 	if p.ReplaceAfter == 0 {
-		return replaceAfterDefault
+		return ReplaceAfterDefault
 	}
 	return time.Duration(p.ReplaceAfter) * time.Millisecond
 }
@@ -120,25 +120,25 @@ func (p Policy) Setting(name string) string {
 	case SettingReplicas:
 		return fmt.Sprint(p.Replicas)
 	case SettingGroups:
-		return choose(p.AutoGroups, "auto", "fixed")
+		return Choose(p.AutoGroups, "auto", "fixed")
 	case SettingCopyRate:
-		return choose(p.CopyRate == 0, "default", bytesize.ExactText(p.CopyRate))
+		return Choose(p.CopyRate == 0, "default", bytesize.ExactText(p.CopyRate))
 	case SettingReplaceAfter:
-		return p.replaceAfter().String()
+		return ReplaceAfter(p).String()
 	case SettingBalancing:
-		return choose(p.Paused, "off", "on")
+		return Choose(p.Paused, "off", "on")
 	case SettingLeaderZone:
-		return choose(p.LeaderZone == "", "any", p.LeaderZone)
+		return Choose(p.LeaderZone == "", "any", p.LeaderZone)
 	case SettingRightsTimeout:
-		return choose(p.RightsTimeout == 0, "off", p.rightsTimeout().String())
+		return Choose(p.RightsTimeout == 0, "off", p.rightsTimeout().String())
 	case SettingMasterName:
-		return choose(p.MasterName == "", shardmap.DefaultMasterName, p.MasterName)
+		return Choose(p.MasterName == "", shardmap.DefaultMasterName, p.MasterName)
 	case SettingVerifyEvery:
 		return periodText(p.verifyEvery())
 	case SettingClusterName:
-		return choose(p.ClusterName == "", clustername.None, p.ClusterName)
+		return Choose(p.ClusterName == "", clustername.None, p.ClusterName)
 	case SettingKeyspaceEvents:
-		return choose(p.KeyspaceEvents == "", keyevents.Default.String(), p.KeyspaceEvents)
+		return Choose(p.KeyspaceEvents == "", keyevents.Default.String(), p.KeyspaceEvents)
 	}
 	return ""
 }
@@ -192,13 +192,13 @@ func (s *State) CheckSettingLevel(name string) error {
 	return nil
 }
 
-// withSetting returns the policy with a setting changed.
-func (p Policy) withSetting(c Set) (Policy, error) {
+// WithSetting returns the policy with a setting changed.
+func WithSetting(p Policy, c Set) (Policy, error) {
 	switch c.Name {
 	case SettingReplicas:
 		// A group needs one extra member while it replaces a replica.
-		if c.Number%2 == 0 || c.Number >= replicasMax {
-			return p, Invalidf("replicas %d: want an odd number from 1 to %d", c.Number, replicasMax-2)
+		if c.Number%2 == 0 || c.Number >= ReplicasMax {
+			return p, Invalidf("replicas %d: want an odd number from 1 to %d", c.Number, ReplicasMax-2)
 		}
 		p.Replicas = c.Number
 	case SettingGroups:
@@ -251,7 +251,7 @@ func (d *draft) applySet(c Set) error {
 	if err := d.CheckSettingLevel(c.Name); err != nil {
 		return err
 	}
-	next, err := d.Policy.withSetting(c)
+	next, err := WithSetting(d.Policy, c)
 	if err != nil {
 		return err
 	}

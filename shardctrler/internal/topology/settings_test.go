@@ -1,58 +1,42 @@
-package topology
+package topology_test
 
 import (
 	"errors"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topologytest"
 )
 
 func TestSettingsNeedLevel4(t *testing.T) {
-	r := afterBringUp(t)
-	if err, _ := r.apply(Set{Name: SettingGroups, Number: 1}).(error); !errors.Is(err, ErrNoSettingsYet) {
+	r := topologytest.AfterBringUp(t, planner.Plan)
+	if err, _ := r.Apply(topology.Set{Name: topology.SettingGroups, Number: 1}).(error); !errors.Is(err, topology.ErrNoSettingsYet) {
 		t.Errorf("changing a setting at level 1 returned %v, want ErrNoSettingsYet", err)
 	}
-	commit := Commit{Operations: []Operation{{Body: Rebalance{Config: 1, Shards: []Reassigned{{Shard: 0, To: 3}}}}}}
-	if r.apply(commit).(Committed).Refused[0] == nil {
+	commit := topology.Commit{Operations: []topology.Operation{{Body: topology.Rebalance{Config: 1, Shards: []topology.Reassigned{{Shard: 0, To: 3}}}}}}
+	if r.Apply(commit).(topology.Committed).Refused[0] == nil {
 		t.Error("shards are rebalanced at level 1")
-	}
-}
-
-func TestWrongSettingsChangeNothing(t *testing.T) {
-	f := newFleet(t, autoGroups(16), 0, machines(4, "ab", 2 /* cores */, gb))
-	before := f.state.Policy
-	for want, c := range map[string]Set{
-		"odd number":      {Name: SettingReplicas, Number: 2},
-		"from 1 to 7":     {Name: SettingReplicas, Number: 9},
-		"add nodes first": {Name: SettingReplicas, Number: 5},
-		"want 64KiB":      {Name: SettingCopyRate, Number: 1000},
-		"want 1s":         {Name: SettingReplaceAfter, Number: 999},
-		"to 87600h":       {Name: SettingReplaceAfter, Number: 1 << 63},
-		"no node is in":   {Name: SettingLeaderZone, Text: "B"},
-		"no setting":      {Name: "shards"},
-	} {
-		if err := f.order(c); err == nil || !strings.Contains(err.Error(), want) || f.state.Policy != before {
-			t.Errorf("the invalid setting %+v returned %v, want the matching refusal and an unchanged policy", c, err)
-		}
 	}
 }
 
 // Settings are stored, even when they return to their defaults.
 func TestSettingsAreStored(t *testing.T) {
-	initCmd := autoGroups(16)
-	initCmd.ClusterID, initCmd.Level, initCmd.First = "c", 4, registrationOf("a")
+	initCmd := topologytest.AutoGroups(16)
+	initCmd.ClusterID, initCmd.Level, initCmd.First = "c", 4, topologytest.RegistrationOf("a")
 	initCmd.First.Zone = "z"
-	s, records := new(State), newMemoryRecords()
-	for i, c := range []Command{initCmd,
-		Set{Name: SettingReplicas, Number: 1}, Set{Name: SettingCopyRate, Number: mb}, Set{Name: SettingBalancing},
-		Set{Name: SettingReplaceAfter, Number: uint64(time.Hour.Milliseconds())}, Set{Name: SettingLeaderZone, Text: "z"},
-		Set{Name: SettingGroups}, Set{Name: SettingCopyRate}, Set{Name: SettingBalancing, Number: 1}, Set{Name: SettingLeaderZone},
+	s, records := new(topology.State), newMemoryRecords()
+	for i, c := range []topology.Command{initCmd,
+		topology.Set{Name: topology.SettingReplicas, Number: 1}, topology.Set{Name: topology.SettingCopyRate, Number: 1 << 20}, topology.Set{Name: topology.SettingBalancing},
+		topology.Set{Name: topology.SettingReplaceAfter, Number: uint64(time.Hour.Milliseconds())}, topology.Set{Name: topology.SettingLeaderZone, Text: "z"},
+		topology.Set{Name: topology.SettingGroups}, topology.Set{Name: topology.SettingCopyRate},
+		topology.Set{Name: topology.SettingBalancing, Number: 1}, topology.Set{Name: topology.SettingLeaderZone},
 	} {
 		before := s.Policy
-		s = applyStored(t, s, records, raft.Index(i+1), 0, [][]byte{EncodeCommand(c)}, make([]any, 1))
-		restored, err := Restore(records)
+		s = applyStored(t, s, records, raft.Index(i+1), 0, [][]byte{topology.EncodeCommand(c)}, make([]any, 1))
+		restored, err := topology.Restore(records)
 		if err != nil || restored.Policy != s.Policy || s.Policy == before {
 			t.Fatalf("the command %+v changes the policy from %+v to %+v, and Restore returns %+v, %v; want a change that is restored", c, before, s.Policy, restored.Policy, err)
 		}
@@ -62,36 +46,14 @@ func TestSettingsAreStored(t *testing.T) {
 	}
 }
 
-func TestRebalanceRefusals(t *testing.T) {
-	f := newFleet(t, autoGroups(16), 0, machines(3, "abc", 2 /* cores */, gb))
-	f.mustOrder(OrderMove{Shard: 0, To: 3})
-	f.settle()
-	config, group := f.state.Config().Num, NewGroup{Nodes: []raft.NodeID{1, 2, 3}}
-	refuses := func(want string, b Rebalance) {
-		t.Helper()
-		next, answers, _ := apply(f.state, f.index+1, 0, []Command{Commit{Operations: []Operation{{Body: b}}}})
-		err := answers[0].(Committed).Refused[0]
-		if err == nil || !strings.Contains(err.Error(), want) || next.Revision != f.state.Revision {
-			t.Errorf("the invalid operation %+v returned %v, want the matching refusal and an unchanged map", b, err)
-		}
-	}
-	refuses("planned for config", Rebalance{Config: config - 1, Add: []NewGroup{group}})
-	refuses("is pinned", Rebalance{Config: config, Shards: []Reassigned{{Shard: 0, To: 2}}})
-	refuses("cannot go", Rebalance{Config: config, Add: []NewGroup{group}, Shards: []Reassigned{{Shard: 1, To: f.state.LastGroup + 2}}})
-	refuses("would stay", Rebalance{Config: config, Remove: []raft.GroupID{4}})
-	refuses("cannot be removed", Rebalance{Config: config, Remove: []raft.GroupID{raft.ConfigGroup}})
-	f.mustOrder(Set{Name: SettingGroups})
-	refuses("is fixed", Rebalance{Config: config, Add: []NewGroup{group}})
-}
-
 func TestKeyspaceEventsAreStoredFromLevel8On(t *testing.T) {
 	for level, want := range map[uint32]string{7: "", 8: "AKE"} {
-		initCmd := autoGroups(16)
-		initCmd.ClusterID, initCmd.Level, initCmd.First = "c", level, registrationOf("a")
+		initCmd := topologytest.AutoGroups(16)
+		initCmd.ClusterID, initCmd.Level, initCmd.First = "c", level, topologytest.RegistrationOf("a")
 		records := newMemoryRecords()
-		commands := [][]byte{EncodeCommand(initCmd), EncodeCommand(Set{Name: SettingKeyspaceEvents, Text: "AKE"})}
-		s := applyStored(t, new(State), records, 1, 0, commands, make([]any, len(commands)))
-		restored, err := Restore(records)
+		commands := [][]byte{topology.EncodeCommand(initCmd), topology.EncodeCommand(topology.Set{Name: topology.SettingKeyspaceEvents, Text: "AKE"})}
+		s := applyStored(t, new(topology.State), records, 1, 0, commands, make([]any, len(commands)))
+		restored, err := topology.Restore(records)
 		if err != nil || restored.Policy != s.Policy || restored.Map().KeyspaceEvents != want {
 			t.Errorf("at level %d, Restore returns %+v, %v; want %+v with the events %q", level, restored.Policy, err, s.Policy, want)
 		}
@@ -101,18 +63,18 @@ func TestKeyspaceEventsAreStoredFromLevel8On(t *testing.T) {
 // The name is stored beside the other settings, and only from level 6 on.
 func TestTheClusterNameIsStored(t *testing.T) {
 	for level, want := range map[uint32][]string{5: {"", "", "", "", ""}, 6: {"first", "first", "second", "second", ""}} {
-		initCmd := autoGroups(16)
-		initCmd.ClusterID, initCmd.Level, initCmd.First, initCmd.ClusterName = "c", level, registrationOf("a"), "first"
-		s, records := new(State), newMemoryRecords()
-		for i, c := range []Command{
+		initCmd := topologytest.AutoGroups(16)
+		initCmd.ClusterID, initCmd.Level, initCmd.First, initCmd.ClusterName = "c", level, topologytest.RegistrationOf("a"), "first"
+		s, records := new(topology.State), newMemoryRecords()
+		for i, c := range []topology.Command{
 			initCmd,
-			Set{Name: SettingVerifyEvery},
-			Set{Name: SettingClusterName, Text: "second"},
-			Set{Name: SettingVerifyEvery, Number: uint64(verifyEveryDefault.Milliseconds())},
-			Set{Name: SettingClusterName},
+			topology.Set{Name: topology.SettingVerifyEvery},
+			topology.Set{Name: topology.SettingClusterName, Text: "second"},
+			topology.Set{Name: topology.SettingVerifyEvery, Number: uint64(topology.VerifyEveryDefault.Milliseconds())},
+			topology.Set{Name: topology.SettingClusterName},
 		} {
-			s = applyStored(t, s, records, raft.Index(i+1), 0, [][]byte{EncodeCommand(c)}, make([]any, 1))
-			restored, err := Restore(records)
+			s = applyStored(t, s, records, raft.Index(i+1), 0, [][]byte{topology.EncodeCommand(c)}, make([]any, 1))
+			restored, err := topology.Restore(records)
 			if err != nil || restored.Policy != s.Policy || restored.Map().ClusterName != want[i] {
 				t.Fatalf("at level %d, after %+v, Restore returns %+v, %v; want %+v with the name %q", level, c, restored.Policy, err, s.Policy, want[i])
 			}

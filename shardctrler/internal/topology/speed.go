@@ -10,8 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file records the verdicts on the speed of nodes, from feature level 7 on. speed_links.go compares the nodes,
-// speed_watch.go decides when a finding has lasted long enough, and plan_speed.go has what the planner does about it.
+// This file records the verdicts on the speed of nodes, from feature level 7 on. In package planner, speed_links.go
+// compares the nodes, speed_watch.go decides when a finding has lasted long enough, and plan_speed.go acts on it.
 
 // Speed says how soon a node reaches a majority, compared with the other voters of its groups. A higher value is worse.
 type Speed uint64
@@ -26,13 +26,13 @@ const (
 )
 
 const (
-	// calmTimeMin is how long a node must be well before a verdict is lifted. The time doubles with each further
-	// verdict, at most calmDoublingsMax times.
-	calmTimeMin      = time.Minute
-	calmDoublingsMax = 6
-	// verdictsForgottenAfter is how long a node must be fast to begin at calmTimeMin again. All replicas must apply the
+	// CalmTimeMin is how long a node must be well before a verdict is lifted. The time doubles with each further
+	// verdict, at most CalmDoublingsMax times.
+	CalmTimeMin      = time.Minute
+	CalmDoublingsMax = 6
+	// VerdictsForgottenAfter is how long a node must be fast to begin at CalmTimeMin again. All replicas must apply the
 	// same value.
-	verdictsForgottenAfter = 6 * time.Hour
+	VerdictsForgottenAfter = 6 * time.Hour
 )
 
 // SetSpeed records a verdict. Its result is nil.
@@ -45,53 +45,54 @@ type SetSpeed struct {
 
 func (SetSpeed) tag() byte { return tagSetSpeed }
 
-// speedRecord is the latest verdict on a node.
-type speedRecord struct {
-	verdict SetSpeed
-	// since is the time of the verdict, in Unix milliseconds.
-	since int64
-	// count is the number of recent verdicts that were worse than the one before.
-	count uint64
+// SpeedRecord is the latest verdict on a node.
+type SpeedRecord struct {
+	Verdict SetSpeed
+	// Since is the time of the verdict, in Unix milliseconds.
+	Since int64
+	// Count is the number of recent verdicts that were worse than the one before.
+	Count uint64
 	// chosenFor has the groups that an operator has told the node to lead although it is distant.
 	chosenFor []raft.GroupID
-	// slowDuring has the learners that the node's groups had when it was last found slow.
-	slowDuring []learnerID
+	// SlowDuring has the learners that the node's groups had when it was last found slow.
+	SlowDuring []LearnerID
 }
 
-// learnerID identifies the copy of a replica, however often that begins again.
-type learnerID struct {
-	group   raft.GroupID
-	replica raft.ReplicaID
+// SpeedsOf returns the speed records of a state, sorted by node. The caller must not change them.
+func SpeedsOf(s *State) []SpeedRecord { return s.speeds }
+
+// LearnerID identifies the copy of a replica, however often that begins again.
+type LearnerID struct {
+	Group   raft.GroupID
+	Replica raft.ReplicaID
 }
 
 // learnersBeside returns the learners of the groups in which a node votes.
-func learnersBeside(s *State, node raft.NodeID) (learners []learnerID) {
+func learnersBeside(s *State, node raft.NodeID) (learners []LearnerID) {
 	for _, g := range s.Groups {
 		for _, m := range g.Members {
 			if m.Learner && hasVoter(g, node) {
-				learners = append(learners, learnerID{g.ID, m.Replica})
+				learners = append(learners, LearnerID{g.ID, m.Replica})
 			}
 		}
 	}
 	return learners
 }
 
-func (r speedRecord) key() recordKey { return recordKey{recordSpeed, uint64(r.verdict.Node)} }
+func (r SpeedRecord) key() recordKey { return recordKey{recordSpeed, uint64(r.Verdict.Node)} }
 
-func (r speedRecord) calmTime() time.Duration {
-	return calmTimeMin << min(max(r.count, 1)-1, calmDoublingsMax)
+// SpeedFigures is stored in events, so it must not change.
+func SpeedFigures(v SetSpeed) string {
+	return fmt.Sprintf("it needed %v to reach a majority, and another voter %v", RoundTime(v.Own), RoundTime(v.Best))
 }
 
-// figures is stored in events, so it must not change.
-func (v SetSpeed) figures() string {
-	return fmt.Sprintf("it needed %v to reach a majority, and another voter %v", roundTime(v.Own), roundTime(v.Best))
-}
+// RoundTime rounds a round trip for a text.
+func RoundTime(d time.Duration) time.Duration { return d.Round(100 * time.Microsecond) }
 
-func roundTime(d time.Duration) time.Duration { return d.Round(100 * time.Microsecond) }
-
-func (s *State) speedOf(id raft.NodeID) Speed {
-	r, _ := find(s.speeds, id)
-	return r.verdict.Speed
+// SpeedOf returns the verdict on a node's speed.
+func SpeedOf(s *State, id raft.NodeID) Speed {
+	r, _ := Find(s.speeds, id)
+	return r.Verdict.Speed
 }
 
 func setSpeed(d *draft, v SetSpeed) {
@@ -99,44 +100,44 @@ func setSpeed(d *draft, v SetSpeed) {
 	case Fast:
 		recordVerdict(d, v, "node-fast", "it is no longer much slower than other voters")
 	case Distant:
-		recordVerdict(d, v, "node-distant", v.figures())
+		recordVerdict(d, v, "node-distant", SpeedFigures(v))
 	case Slow:
-		recordVerdict(d, v, "node-slow", v.figures())
+		recordVerdict(d, v, "node-slow", SpeedFigures(v))
 	}
 }
 
 // recordVerdict stores a verdict with an event, unless the node has that speed already.
 func recordVerdict(d *draft, v SetSpeed, eventKind, reason string) {
-	r, _ := find(d.speeds, v.Node)
-	if n, known := d.node(v.Node); !d.Has(protocol.Level7) || !known || n.State == shardmap.NodeRemoved || v.Speed == r.verdict.Speed {
+	r, _ := Find(d.speeds, v.Node)
+	if n, known := NodeOf(&d.State, v.Node); !d.Has(protocol.Level7) || !known || n.State == shardmap.NodeRemoved || v.Speed == r.Verdict.Speed {
 		return
 	}
-	if v.Speed > r.verdict.Speed {
-		if d.Time-r.since >= verdictsForgottenAfter.Milliseconds() {
-			r.count = 0
+	if v.Speed > r.Verdict.Speed {
+		if d.Time-r.Since >= VerdictsForgottenAfter.Milliseconds() {
+			r.Count = 0
 		}
-		r.count++
+		r.Count++
 	}
 	switch v.Speed {
 	case Fast:
 		r.chosenFor = nil
 	case Slow:
-		r.slowDuring = learnersBeside(&d.State, v.Node)
+		r.SlowDuring = learnersBeside(&d.State, v.Node)
 	}
-	r.verdict, r.since = v, d.Time
+	r.Verdict, r.Since = v, d.Time
 	put(d, &d.speeds, r)
 	d.mapChanged()
-	d.addEvent(eventKind, subjectNode(v.Node), reason)
+	d.addEvent(eventKind, SubjectNode(v.Node), reason)
 }
 
 // overruleVerdict lets the preferred leader of a group lead, because an operator has chosen it. A slow node may have
 // been repaired, so it is judged anew. A distant node is still as far away, so it gets only this group.
 func overruleVerdict(d *draft, g Group, reason string) {
-	switch speedAsLeader(&d.State, g.Preferred) {
+	switch SpeedAsLeader(&d.State, g.Preferred) {
 	case Slow:
 		recordVerdict(d, SetSpeed{Node: g.Preferred}, "node-fast", reason)
 	case Distant:
-		r, _ := find(d.speeds, g.Preferred)
+		r, _ := Find(d.speeds, g.Preferred)
 		isOutdated := func(id raft.GroupID) bool {
 			earlier, _ := d.Group(id)
 			return id == g.ID || earlier.Preferred != g.Preferred
@@ -148,15 +149,29 @@ func overruleVerdict(d *draft, g Group, reason string) {
 
 func (c *codec) verdict(v *SetSpeed) { c.fields(&v.Node, (*uint64)(&v.Speed), &v.Own, &v.Best) }
 
-func (c *codec) speed(r *speedRecord) {
-	c.verdict(&r.verdict)
-	c.fields(&r.since, &r.count)
+func (c *codec) speed(r *SpeedRecord) {
+	c.verdict(&r.Verdict)
+	c.fields(&r.Since, &r.Count)
 	codeNumbers(c, &r.chosenFor)
-	codeList(c, &r.slowDuring, func(l *learnerID) { c.fields(&l.group, &l.replica) })
+	codeList(c, &r.SlowDuring, func(l *LearnerID) { c.fields(&l.Group, &l.Replica) })
 }
 
 // speeds writes or reads what a scene has about the speed of nodes.
 func (c *codec) speeds(s *State, o *Observed) {
 	codeList(c, &s.speeds, c.speed)
 	codeNumbers(c, &o.seemSlow)
+}
+
+// IsSlow reports whether the verdict on a node is Slow.
+func IsSlow(s *State, id raft.NodeID) bool { return SpeedOf(s, id) == Slow }
+
+// SpeedAsLeader is like SpeedOf, but ignores the distance of the leader-zone, because an operator wants leaders there.
+func SpeedAsLeader(s *State, id raft.NodeID) Speed {
+	speed := SpeedOf(s, id)
+	if speed == Distant && s.Policy.LeaderZone != "" {
+		if n, _ := NodeOf(s, id); n.Zone == s.Policy.LeaderZone {
+			return Fast
+		}
+	}
+	return speed
 }

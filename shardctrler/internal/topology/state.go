@@ -1,7 +1,6 @@
 package topology
 
 import (
-	"slices"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
@@ -27,9 +26,9 @@ const (
 	nodesMax = 4_096
 	// operationsMax limits the pending operations. The planner continues when some have ended.
 	operationsMax = 8_192
-	groupsMax     = 65_536
-	// replicasMax limits the replicas of one group.
-	replicasMax = 9
+	GroupsMax     = 65_536
+	// ReplicasMax limits the replicas of one group.
+	ReplicasMax = 9
 	// textMax limits the bytes of a name, zone, address or version.
 	textMax = limits.AddressBytesMax
 	// reasonMax limits the bytes of a reason. A longer one is truncated.
@@ -56,7 +55,7 @@ type State struct {
 
 	// Nodes is sorted by ID. It includes removed nodes, up to nodesMax.
 	Nodes []Node
-	// zonesArriveUntil is zonePauseMax after a node without a zone last restarted with one, in Unix milliseconds. It is 0
+	// zonesArriveUntil is ZonePauseMax after a node without a zone last restarted with one, in Unix milliseconds. It is 0
 	// if none has, and below feature level 7.
 	zonesArriveUntil int64
 	// Groups is sorted by ID, so the config group comes first.
@@ -87,7 +86,7 @@ type State struct {
 	// Receipts holds the receipts of the latest orders, sorted by number, without gaps.
 	Receipts []Receipt
 	// speeds has a record for each node that has ever been slow or distant and is not removed, sorted by node.
-	speeds []speedRecord
+	speeds []SpeedRecord
 	// Failures has a record for each node that has ever reported a failure and is not removed, sorted by node.
 	Failures []FailureRecord
 	// Checks summarises the checks for damaged data.
@@ -99,7 +98,7 @@ type State struct {
 	// Holds says which copies are paused, cancelled or held.
 	Holds Holds
 	// maintenances has the nodes in maintenance. It is empty below feature level 7.
-	maintenances maintenances
+	maintenances Maintenances
 
 	// The following fields are the highest IDs assigned so far.
 	LastNode      raft.NodeID
@@ -157,12 +156,6 @@ type Group struct {
 	Leaving bool
 }
 
-// isGone reports whether a replica is a member of the group although no node runs it. That happens if the group added
-// the replica after the config group had given up the membership change.
-func (g Group) isGone(id raft.ReplicaID) bool {
-	return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Replica == id && m.Gone })
-}
-
 // Config assigns shards to groups. A new one is made whenever the assignment changes.
 type Config struct {
 	Num shardmap.ConfigNum
@@ -185,8 +178,8 @@ type Config struct {
 	Balancing bool
 }
 
-// owner returns the group that the config assigns a shard to, or 0 if it has no owners.
-func (c *Config) owner(shard shardmap.ShardID) raft.GroupID {
+// OwnerOf returns the group that the config assigns a shard to, or 0 if it has no owners.
+func OwnerOf(c *Config, shard shardmap.ShardID) raft.GroupID {
 	if len(c.Owners) == 0 {
 		return 0
 	}

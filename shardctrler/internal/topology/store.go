@@ -37,6 +37,12 @@ func (s *State) ApplyEntry(w RecordWriter, index raft.Index, stamp int64, encode
 	return next, nil
 }
 
+// Apply is like ApplyEntry, but takes decoded commands and stores nothing. It serves forecasts and replays.
+func Apply(s *State, index raft.Index, stamp int64, commands []Command) (next *State, answers []any) {
+	next, answers, _ = apply(s, index, stamp, commands)
+	return next, answers
+}
+
 // RecordReader reads the stored records in the order of their keys.
 type RecordReader interface {
 	First() bool
@@ -57,7 +63,7 @@ func Restore(r RecordReader) (*State, error) {
 	if err := r.Error(); err != nil {
 		return nil, fmt.Errorf("reading the stored state: %w", err)
 	}
-	if err := s.check(); err != nil {
+	if err := CheckState(s); err != nil {
 		return nil, fmt.Errorf("the stored state: %w", err)
 	}
 	return s, nil

@@ -1,4 +1,4 @@
-package topology
+package topology_test
 
 import (
 	"bytes"
@@ -16,6 +16,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topologytest"
 )
 
 // memoryRecords is an in-memory RecordWriter and RecordReader.
@@ -43,64 +46,37 @@ func (m *memoryRecords) Key() []byte   { return []byte(m.keys[m.position]) }
 func (m *memoryRecords) Value() []byte { return m.values[m.keys[m.position]] }
 func (m *memoryRecords) Error() error  { return nil }
 
-// encodedState encodes all records of a state, so that equal states yield equal bytes.
-func encodedState(s *State) []byte {
-	keys := slices.Concat(
-		keysOf(s.Nodes), keysOf(s.Groups), keysOf(s.Configs), keysOf(s.Operations), keysOf(s.Moves), keysOf(s.Events),
-		keysOf(s.Decisions), keysOf(s.Doubts), keysOf(s.Users), keysOf(s.Receipts), keysOf(s.Failures),
-		keysOf(s.Comparisons), keysOf(s.Journals))
-	for _, kind := range []recordKind{recordMeta, recordLost, recordLevel, recordSettings, recordAccess, recordChecks, recordHolds, recordEarlierPins, recordZoneArrival} {
-		keys = append(keys, recordKey{kind: kind})
-	}
-	for page := range (len(s.Shards) + shardsPerPage - 1) / shardsPerPage {
-		keys = append(keys, recordKey{recordShards, uint64(page)})
-	}
-	var b []byte
-	for _, k := range keys {
-		if v, ok := s.record(k); ok {
-			b = append(append(b, k.encode()...), v...)
-		}
-	}
-	return b
-}
-
-func keysOf[T storedElement](elements []T) (keys []recordKey) {
-	for _, e := range elements {
-		keys = append(keys, e.key())
-	}
-	return keys
-}
-
 // commandsOfAllLevels brings up a cluster, and then creates and changes the records of the higher feature levels.
-func commandsOfAllLevels(t testing.TB) []Command {
-	commands := append(bringUpCommands(t), RaiseLevel{Level: protocol.Highest, Nodes: []raft.NodeID{1, 2, 3, 4}})
+func commandsOfAllLevels(t testing.TB) []topology.Command {
+	commands := append(topologytest.BringUpCommands(t, planner.Plan), topology.RaiseLevel{Level: protocol.Highest, Nodes: []raft.NodeID{1, 2, 3, 4}})
 	for i := range uint64(2) {
 		commands = append(commands,
-			PutUser{Name: fmt.Sprint("user", i), Rules: "on"},
-			Once{ID: 1 + i, After: i, Order: SetEnforced{}},
-			ReportFailures{Node: 2, Failures: []Failure{{Number: 1 + i, Cause: "a crash"}}},
-			ReportPasses{Verified: int64(1 + i)},
-			ReportDispute{Group: raft.ConfigGroup, Shards: []uint64{7 - i}},
-			ReportFindings{Node: 1, Findings: []Finding{{Number: 1 + i, Kind: FindingDamaged, Group: 2}}})
+			topology.PutUser{Name: fmt.Sprint("user", i), Rules: "on"},
+			topology.Once{ID: 1 + i, After: i, Order: topology.SetEnforced{}},
+			topology.ReportFailures{Node: 2, Failures: []topology.Failure{{Number: 1 + i, Cause: "a crash"}}},
+			topology.ReportPasses{Verified: int64(1 + i)},
+			topology.ReportDispute{Group: raft.ConfigGroup, Shards: []uint64{7 - i}},
+			topology.ReportFindings{Node: 1, Findings: []topology.Finding{{Number: 1 + i, Kind: topology.FindingDamaged, Group: 2}}})
 	}
-	return append(commands, DeleteUsers{Names: []string{"user0"}})
+	return append(commands, topology.DeleteUsers{Names: []string{"user0"}})
 }
 
-// The tests that compare states are blind to any record that encodedState leaves out, or that no command creates.
+// The tests that compare states are blind to any record that EncodedState leaves out, or that no command creates.
 func TestEncodedStateHasAllRecords(t *testing.T) {
-	s, records := new(State), newMemoryRecords()
+	s, records := new(topology.State), newMemoryRecords()
 	for i, c := range commandsOfAllLevels(t) {
-		s = applyStored(t, s, records, raft.Index(i+1), int64(i), [][]byte{EncodeCommand(c)}, make([]any, 1))
+		s = applyStored(t, s, records, raft.Index(i+1), int64(i), [][]byte{topology.EncodeCommand(c)}, make([]any, 1))
 	}
-	encoded := encodedState(s)
-	kinds := make(map[recordKind]bool)
+	encoded := topology.EncodedState(s)
+	kinds := make(map[topology.RecordKind]bool)
 	for key, value := range records.values {
-		kinds[recordKind(key[0])] = true
+		kinds[topology.RecordKind(key[0])] = true
 		if !bytes.Contains(encoded, append([]byte(key), value...)) {
 			t.Errorf("the encoded state lacks the stored record %q", key)
 		}
 	}
-	for _, kind := range []recordKind{recordUser, recordAccess, recordReceipt, recordFailures, recordChecks, recordComparison, recordJournal} {
+	for _, kind := range []topology.RecordKind{topology.RecordUser, topology.RecordAccess, topology.RecordReceipt,
+		topology.RecordFailures, topology.RecordChecks, topology.RecordComparison, topology.RecordJournal} {
 		if !kinds[kind] {
 			t.Errorf("no command has created a record of kind %q", kind)
 		}
@@ -109,25 +85,25 @@ func TestEncodedStateHasAllRecords(t *testing.T) {
 
 // An entry with an unreadable command returns an error and stores nothing.
 func TestUnreadableCommandStops(t *testing.T) {
-	for _, bad := range [][]byte{nil, {9}, {1, 99}, {1, tagFinish}, append(EncodeCommand(Finish{Operation: 1}), 0)} {
+	for _, bad := range [][]byte{nil, {9}, {1, 99}, {1, topology.TagFinish}, append(topology.EncodeCommand(topology.Finish{Operation: 1}), 0)} {
 		records := newMemoryRecords()
-		if s, err := new(State).ApplyEntry(records, 1, 1, [][]byte{bad}, make([]any, 1)); err == nil || s != nil || len(records.values) > 0 {
+		if s, err := new(topology.State).ApplyEntry(records, 1, 1, [][]byte{bad}, make([]any, 1)); err == nil || s != nil || len(records.values) > 0 {
 			t.Errorf("the unreadable command %x was applied, want an error", bad)
 		}
 	}
 }
 
 func TestAStateIsNeverModified(t *testing.T) {
-	s := new(State)
-	var states []*State
+	s := new(topology.State)
+	var states []*topology.State
 	var encoded [][]byte
 	for i, c := range commandsOfAllLevels(t) {
-		s = applyStored(t, s, newMemoryRecords(), raft.Index(i+1), int64(i), [][]byte{EncodeCommand(c)}, make([]any, 1))
+		s = applyStored(t, s, newMemoryRecords(), raft.Index(i+1), int64(i), [][]byte{topology.EncodeCommand(c)}, make([]any, 1))
 		states = append(states, s)
-		encoded = append(encoded, encodedState(s))
+		encoded = append(encoded, topology.EncodedState(s))
 	}
 	for i, s := range states {
-		if !slices.Equal(encodedState(s), encoded[i]) {
+		if !slices.Equal(topology.EncodedState(s), encoded[i]) {
 			t.Errorf("the state after command %d was modified later", i)
 		}
 	}
@@ -135,10 +111,10 @@ func TestAStateIsNeverModified(t *testing.T) {
 
 // Earlier states must not stay in memory, or the config group's memory would grow for as long as it runs.
 func TestStatesAreForgotten(t *testing.T) {
-	s := new(State)
-	var earlierStates []weak.Pointer[State]
-	for i, c := range bringUpCommands(t) {
-		s = applyStored(t, s, newMemoryRecords(), raft.Index(i+1), int64(i), [][]byte{EncodeCommand(c)}, make([]any, 1))
+	s := new(topology.State)
+	var earlierStates []weak.Pointer[topology.State]
+	for i, c := range topologytest.BringUpCommands(t, planner.Plan) {
+		s = applyStored(t, s, newMemoryRecords(), raft.Index(i+1), int64(i), [][]byte{topology.EncodeCommand(c)}, make([]any, 1))
 		earlierStates = append(earlierStates, weak.Make(s))
 	}
 	runtime.GC()
@@ -162,7 +138,7 @@ type entry struct {
 }
 
 // applyTo applies an entry as a host does.
-func (e entry) applyTo(t *rapid.T, s *State, r *statestore.Replica) *State {
+func (e entry) applyTo(t *rapid.T, s *topology.State, r *statestore.Replica) *topology.State {
 	b := r.NewBatch()
 	defer b.Close()
 	next := applyStored(t, s, b, e.index, e.stamp, e.commands, make([]any, len(e.commands)))
@@ -173,10 +149,10 @@ func (e entry) applyTo(t *rapid.T, s *State, r *statestore.Replica) *State {
 	return next
 }
 
-func restoreFrom(t *rapid.T, r *statestore.Replica) *State {
+func restoreFrom(t *rapid.T, r *statestore.Replica) *topology.State {
 	records := r.NewIter(nil, nil)
 	defer records.Close()
-	s, err := Restore(records)
+	s, err := topology.Restore(records)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -191,28 +167,28 @@ func TestCrashReplayAndSnapshot(t *testing.T) {
 		model := statestore.NewModel()
 		store := statestore.OpenModel(model, func() {})
 		replica := store.Replica(raft.ReplicaKey{Group: 1, Replica: 1})
-		s := new(State)
+		s := new(topology.State)
 		var log []entry
 		scriptedCount := rapid.SampledFrom([]int{0, len(scripted)}).Draw(t, "scripted entries")
 		for i := range scriptedCount + rapid.IntRange(1, 30).Draw(t, "entries") {
-			var c Command
+			var c topology.Command
 			if i < scriptedCount {
 				c = scripted[i]
 			} else {
 				c = drawCommand(t, s)
 			}
-			e := entry{raft.Index(i + 1), int64(i), [][]byte{EncodeCommand(c)}}
+			e := entry{raft.Index(i + 1), int64(i), [][]byte{topology.EncodeCommand(c)}}
 			log = append(log, e)
 			s = e.applyTo(t, s, replica)
 			if rapid.IntRange(0, 5).Draw(t, "flush") == 0 {
 				model.FlushSome(rapid.IntRange(0, model.Unflushed()).Draw(t, "batches"))
 			}
 		}
-		want := encodedState(s)
+		want := topology.EncodedState(s)
 
 		follower := statestore.OpenModel(statestore.NewModel(), func() {}).Replica(raft.ReplicaKey{Group: 1, Replica: 2})
 		copySnapshot(t, replica, follower)
-		if !slices.Equal(encodedState(restoreFrom(t, follower)), want) {
+		if !slices.Equal(topology.EncodedState(restoreFrom(t, follower)), want) {
 			t.Fatal("the state that came by snapshot differs")
 		}
 
@@ -226,7 +202,7 @@ func TestCrashReplayAndSnapshot(t *testing.T) {
 		for _, e := range log[applied:] {
 			replayed = e.applyTo(t, replayed, replica)
 		}
-		if !slices.Equal(encodedState(replayed), want) {
+		if !slices.Equal(topology.EncodedState(replayed), want) {
 			t.Fatalf("the state after a crash at %d of %d differs", applied, len(log))
 		}
 	})
@@ -259,24 +235,24 @@ func copySnapshot(t *rapid.T, from, to *statestore.Replica) {
 // Restore fails if a record cannot be read.
 func TestRestoreRefusesDamage(t *testing.T) {
 	valid := newMemoryRecords()
-	s := new(State)
-	for i, c := range bringUpCommands(t) {
-		s = applyStored(t, s, valid, raft.Index(i+1), 1, [][]byte{EncodeCommand(c)}, make([]any, 1))
+	s := new(topology.State)
+	for i, c := range topologytest.BringUpCommands(t, planner.Plan) {
+		s = applyStored(t, s, valid, raft.Index(i+1), 1, [][]byte{topology.EncodeCommand(c)}, make([]any, 1))
 	}
-	if _, err := Restore(valid); err != nil {
+	if _, err := topology.Restore(valid); err != nil {
 		t.Fatal(err)
 	}
 	for key, value := range valid.values {
-		for _, bad := range [][]byte{nil, value[:len(value)-1], append([]byte{recordVersion + 1}, value[1:]...)} {
+		for _, bad := range [][]byte{nil, value[:len(value)-1], append([]byte{topology.RecordVersion + 1}, value[1:]...)} {
 			valid.values[key] = bad
-			if _, err := Restore(valid); err == nil {
+			if _, err := topology.Restore(valid); err == nil {
 				t.Errorf("record %q was read from the damaged bytes %x, want an error", key, bad)
 			}
 		}
 		valid.values[key] = value
 	}
-	valid.values["?12345678"] = []byte{recordVersion}
-	if _, err := Restore(valid); err == nil {
+	valid.values["?12345678"] = []byte{topology.RecordVersion}
+	if _, err := topology.Restore(valid); err == nil {
 		t.Error("a record of an unknown kind was skipped")
 	}
 }

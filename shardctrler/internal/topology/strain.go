@@ -9,95 +9,112 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// restTime is how long a node or a group that was hot gets no work back, because the load may return.
-const restTime = 10 * time.Minute
+// LoadSettleTime is how long three conditions must have held before load is balanced: the leaders have measured
+// their loads, no shard has moved, and the node or group has been overloaded.
+const LoadSettleTime = 30 * time.Second
 
-// criticalSettleTime replaces loadSettleTime for the leaders of a node above critical. A node measures its processor time
+// RestTime is how long a node or a group that was hot gets no work back, because the load may return.
+const RestTime = 10 * time.Minute
+
+// CriticalSettleTime replaces LoadSettleTime for the leaders of a node above critical. A node measures its processor time
 // every ten seconds, so this takes two measurements.
-const criticalSettleTime = 15 * time.Second
+const CriticalSettleTime = 15 * time.Second
 
-// strain is the recent past of a node or a group.
-type strain struct {
-	// over is how long it has been near its limit.
-	over time.Duration
-	// rest is what is left of restTime since it was last hot.
-	rest time.Duration
+// Strain is the recent past of a node or a group.
+type Strain struct {
+	// Over is how long it has been near its limit.
+	Over time.Duration
+	// Rest is what is left of RestTime since it was last hot.
+	Rest time.Duration
 }
 
-func (s strain) isHot() bool { return s.over >= loadSettleTime }
+// IsHot reports whether the node or group has been near its limit for LoadSettleTime.
+func (s Strain) IsHot() bool { return s.Over >= LoadSettleTime }
 
-// isCritical reports whether a node with the given utilization should shed leaders even before it is hot.
-func (s strain) isCritical(utilization float64) bool {
-	return s.over >= criticalSettleTime && utilization > critical
+// IsCritical reports whether a node with the given utilization should shed leaders even before it is hot.
+func (s Strain) IsCritical(utilization float64) bool {
+	return s.Over >= CriticalSettleTime && utilization > Critical
 }
 
 // after returns the strain after some time at the given utilization.
-func (s strain) after(elapsed time.Duration, utilization float64) strain {
-	next := strain{rest: max(0, s.rest-elapsed)}
-	if utilization >= nearLimit || (s.over > 0 && utilization >= stillNearLimit) {
-		next.over = s.over + elapsed
+func (s Strain) after(elapsed time.Duration, utilization float64) Strain {
+	next := Strain{Rest: max(0, s.Rest-elapsed)}
+	if utilization >= NearLimit || (s.Over > 0 && utilization >= StillNearLimit) {
+		next.Over = s.Over + elapsed
 	}
-	if next.isHot() {
-		next.rest = restTime
+	if next.IsHot() {
+		next.Rest = RestTime
 	}
 	return next
 }
 
-type nodeStrain struct {
-	id raft.NodeID
-	strain
+// NodeStrain is the strain of a node.
+type NodeStrain struct {
+	ID raft.NodeID
+	Strain
 }
 
-type groupStrain struct {
-	id raft.GroupID
-	strain
-	// work is the last known total of the group's shards. A new leader reports none at first.
-	work replicaWork
-	// leader is the last known leader. If it took over less than loadSettleTime ago, formerLeader is the one before, and
+// GroupStrain is the strain of a group, with its work and its leader.
+type GroupStrain struct {
+	ID raft.GroupID
+	Strain
+	// Work is the last known total of the group's shards. A new leader reports none at first.
+	Work ReplicaWork
+	// Leader is the last known leader. If it took over less than LoadSettleTime ago, formerLeader is the one before, and
 	// ledFor is the time since. The figures of both nodes are then outdated.
-	leader, formerLeader raft.NodeID
+	Leader, FormerLeader raft.NodeID
 	ledFor               time.Duration
 }
 
-// strains is what the planner knows of earlier loads, from feature level 7 on. Its lists are sorted by ID, and are never
+// Strains is what the planner knows of earlier loads, from feature level 7 on. Its lists are sorted by ID, and are never
 // modified. Unlike the loads of shards, it is stored with every plan.
-type strains struct {
-	nodes  []nodeStrain
-	groups []groupStrain
-	// shedAt is the size that the cluster had when a leader last left a hot node.
-	shedAt clusterSize
+type Strains struct {
+	nodes  []NodeStrain
+	groups []GroupStrain
+	// ShedAt is the size that the cluster had when a leader last left a hot node.
+	ShedAt ClusterSize
 }
 
-type clusterSize struct{ nodes, groups uint64 }
+// StrainsOf returns what TrackLoads has recorded in an observation.
+func StrainsOf(o Observed) Strains { return o.strains }
 
-func clusterSizeOf(s *State) clusterSize {
-	return clusterSize{uint64(len(s.Nodes)), uint64(len(s.Groups))}
+// CopyShedAt makes an observation remember, like another one, at which size of the cluster load last moved shards.
+func CopyShedAt(to *Observed, from Observed) { to.strains.ShedAt = from.strains.ShedAt }
+
+// ClusterSize counts the nodes and the groups.
+type ClusterSize struct{ nodes, groups uint64 }
+
+// ClusterSizeOf returns the present size of the cluster.
+func ClusterSizeOf(s *State) ClusterSize {
+	return ClusterSize{uint64(len(s.Nodes)), uint64(len(s.Groups))}
 }
 
-func (s strains) node(id raft.NodeID) nodeStrain {
-	if i, ok := slices.BinarySearchFunc(s.nodes, id, func(n nodeStrain, id raft.NodeID) int { return cmp.Compare(n.id, id) }); ok {
+// Node returns the strain of a node.
+func (s Strains) Node(id raft.NodeID) NodeStrain {
+	if i, ok := slices.BinarySearchFunc(s.nodes, id, func(n NodeStrain, id raft.NodeID) int { return cmp.Compare(n.ID, id) }); ok {
 		return s.nodes[i]
 	}
-	return nodeStrain{id: id}
+	return NodeStrain{ID: id}
 }
 
-func (s strains) group(id raft.GroupID) groupStrain {
-	if i, ok := slices.BinarySearchFunc(s.groups, id, func(g groupStrain, id raft.GroupID) int { return cmp.Compare(g.id, id) }); ok {
+// Group returns the strain of a group.
+func (s Strains) Group(id raft.GroupID) GroupStrain {
+	if i, ok := slices.BinarySearchFunc(s.groups, id, func(g GroupStrain, id raft.GroupID) int { return cmp.Compare(g.ID, id) }); ok {
 		return s.groups[i]
 	}
-	return groupStrain{id: id}
+	return GroupStrain{ID: id}
 }
 
-// longestRest returns the time until all nodes and groups that are not near their limit take work again.
-func (s strains) longestRest() (longest time.Duration) {
+// LongestRest returns the time until all nodes and groups that are not near their limit take work again.
+func (s Strains) LongestRest() (longest time.Duration) {
 	for _, n := range s.nodes {
-		if n.over == 0 {
-			longest = max(longest, n.rest)
+		if n.Over == 0 {
+			longest = max(longest, n.Rest)
 		}
 	}
 	for _, g := range s.groups {
-		if g.over == 0 {
-			longest = max(longest, g.rest)
+		if g.Over == 0 {
+			longest = max(longest, g.Rest)
 		}
 	}
 	return longest
@@ -114,86 +131,86 @@ func TrackLoads(s *State, o *Observed, earlier Observed, elapsed time.Duration) 
 	for _, m := range s.MovingShards() {
 		givingGroups[m.From] = true
 	}
-	o.strains = strains{shedAt: earlier.strains.shedAt}
+	o.strains = Strains{ShedAt: earlier.strains.ShedAt}
 	if len(earlier.Nodes) == 0 {
-		o.strains.shedAt = storedShedAt(s)
+		o.strains.ShedAt = storedShedAt(s)
 	}
-	for _, g := range s.dataGroups() {
-		observed, _ := o.group(g.ID)
-		next := earlier.strains.group(g.ID).afterReport(s, observed, elapsed)
-		if earlier.strains.node(next.formerLeader).rest > 0 || earlier.strains.isShedding(g.ID, g.Preferred) {
-			o.strains.shedAt = clusterSizeOf(s)
+	for _, g := range DataGroups(s) {
+		observed, _ := ObservedGroupOf(o, g.ID)
+		next := earlier.strains.Group(g.ID).afterReport(s, observed, elapsed)
+		if earlier.strains.Node(next.FormerLeader).Rest > 0 || earlier.strains.isShedding(g.ID, g.Preferred) {
+			o.strains.ShedAt = ClusterSizeOf(s)
 		}
 		if givingGroups[g.ID] {
-			next.over = min(next.over, loadSettleTime)
-			givingNodes[next.leader] = true
+			next.Over = min(next.Over, LoadSettleTime)
+			givingNodes[next.Leader] = true
 		}
 		o.strains.groups = append(o.strains.groups, next)
 	}
 	for _, n := range o.Nodes {
-		utilization := processorsOf(n).utilization()
-		next := earlier.strains.node(n.ID).after(elapsed, utilization)
-		if next.isCritical(utilization) {
-			next.rest = restTime
+		utilization := ProcessorsOf(n).Utilization()
+		next := earlier.strains.Node(n.ID).after(elapsed, utilization)
+		if next.IsCritical(utilization) {
+			next.Rest = RestTime
 		}
 		if givingNodes[n.ID] {
-			next.over = min(next.over, loadSettleTime)
+			next.Over = min(next.Over, LoadSettleTime)
 		}
-		o.strains.nodes = append(o.strains.nodes, nodeStrain{n.ID, next})
+		o.strains.nodes = append(o.strains.nodes, NodeStrain{n.ID, next})
 	}
 }
 
 // isShedding reports whether a preferred leader takes a group from a node that is or was hot.
-func (s strains) isShedding(id raft.GroupID, preferred raft.NodeID) bool {
-	leader := s.group(id).leader
-	return leader != preferred && s.node(leader).rest > 0
+func (s Strains) isShedding(id raft.GroupID, preferred raft.NodeID) bool {
+	leader := s.Group(id).Leader
+	return leader != preferred && s.Node(leader).Rest > 0
 }
 
 // storedShedAt returns shedAt as the last stored plan has left it. A new leader of the config group continues from there.
-func storedShedAt(s *State) clusterSize {
+func storedShedAt(s *State) ClusterSize {
 	for _, d := range slices.Backward(s.Decisions) {
 		if d.Order != nil {
 			continue
 		}
-		inputs, err := decodeScene(d.Scene)
+		inputs, err := DecodeScene(d.Scene)
 		if err != nil {
 			continue
 		}
 		for _, o := range d.Planned {
-			if b, ok := o.Body.(SetPreferred); ok && inputs.observed.strains.isShedding(b.Group, b.Node) {
-				return clusterSizeOf(inputs.state)
+			if b, ok := o.Body.(SetPreferred); ok && inputs.Observed.strains.isShedding(b.Group, b.Node) {
+				return ClusterSizeOf(inputs.State)
 			}
 		}
-		return inputs.observed.strains.shedAt
+		return inputs.Observed.strains.ShedAt
 	}
-	return clusterSize{}
+	return ClusterSize{}
 }
 
 // firstMeasurement is how long a new leader must have measured until its figures replace those of the old one.
 const firstMeasurement = 5 * time.Second
 
-func (g groupStrain) afterReport(s *State, observed ObservedGroup, elapsed time.Duration) groupStrain {
+func (g GroupStrain) afterReport(s *State, observed ObservedGroup, elapsed time.Duration) GroupStrain {
 	if observed.Measured >= firstMeasurement {
-		g.work = replicaWork{}
-		for _, l := range servedShardLoads(s.Shards, g.id, observed.Loads) {
-			g.work.add(workOf(l))
+		g.Work = ReplicaWork{}
+		for _, l := range ServedShardLoads(s.Shards, g.ID, observed.Loads) {
+			g.Work.add(WorkOf(l))
 		}
 	}
-	g.strain = g.after(elapsed, g.work.inGroup().utilization())
-	g.ledFor = min(g.ledFor+elapsed, loadSettleTime)
-	if observed.Leader != 0 && observed.Leader != g.leader {
-		g.leader, g.formerLeader, g.ledFor = observed.Leader, g.leader, 0
+	g.Strain = g.after(elapsed, g.Work.InGroup().Utilization())
+	g.ledFor = min(g.ledFor+elapsed, LoadSettleTime)
+	if observed.Leader != 0 && observed.Leader != g.Leader {
+		g.Leader, g.FormerLeader, g.ledFor = observed.Leader, g.Leader, 0
 	}
-	if g.ledFor == loadSettleTime {
-		g.formerLeader = 0
+	if g.ledFor == LoadSettleTime {
+		g.FormerLeader = 0
 	}
 	return g
 }
 
-func (c *codec) strains(s *strains) {
-	c.fields(&s.shedAt.nodes, &s.shedAt.groups)
-	codeList(c, &s.nodes, func(n *nodeStrain) { c.fields(&n.id, &n.over, &n.rest) })
-	codeList(c, &s.groups, func(g *groupStrain) {
-		c.fields(&g.id, &g.over, &g.rest, &g.work.atLeader, &g.work.atFollower, &g.leader, &g.formerLeader, &g.ledFor)
+func (c *codec) strains(s *Strains) {
+	c.fields(&s.ShedAt.nodes, &s.ShedAt.groups)
+	codeList(c, &s.nodes, func(n *NodeStrain) { c.fields(&n.ID, &n.Over, &n.Rest) })
+	codeList(c, &s.groups, func(g *GroupStrain) {
+		c.fields(&g.ID, &g.Over, &g.Rest, &g.Work.AtLeader, &g.Work.AtFollower, &g.Leader, &g.FormerLeader, &g.ledFor)
 	})
 }

@@ -32,14 +32,17 @@ func IDsText[T ~uint64](ids []T) string {
 	return strings.Join(parts, " ")
 }
 
-func subjectNode(id raft.NodeID) string { return fmt.Sprintf("node %d", id) }
+// SubjectNode returns the subject of the events about a node.
+func SubjectNode(id raft.NodeID) string { return fmt.Sprintf("node %d", id) }
 
-func subjectGroup(id raft.GroupID) string { return fmt.Sprintf("group %d", id) }
+// SubjectGroup returns the subject of the events about a group.
+func SubjectGroup(id raft.GroupID) string { return fmt.Sprintf("group %d", id) }
 
-func subjectShard(id shardmap.ShardID) string { return fmt.Sprintf("shard %d", id) }
+// SubjectShard returns the subject of the events about a shard.
+func SubjectShard(id shardmap.ShardID) string { return fmt.Sprintf("shard %d", id) }
 
-// groupsText lists groups for a message.
-func groupsText(groups []Group) string {
+// GroupsText lists groups for a message.
+func GroupsText(groups []Group) string {
 	ids := make([]raft.GroupID, len(groups))
 	for i := range groups {
 		ids[i] = groups[i].ID
@@ -49,16 +52,16 @@ func groupsText(groups []Group) string {
 
 // otherTargetsText lists the groups that can take shards, except for the given group.
 func (s *State) otherTargetsText(except raft.GroupID) string {
-	return cmp.Or(IDsText(slices.DeleteFunc(s.servingGroups(), func(id raft.GroupID) bool { return id == except })), "none")
+	return cmp.Or(IDsText(slices.DeleteFunc(ServingGroups(s), func(id raft.GroupID) bool { return id == except })), "none")
 }
 
-// membersText lists members as replica@node. It is stored in events, so it must not
+// MembersText lists members as replica@node. It is stored in events, so it must not
 // change.
-func membersText(members []shardmap.Member) phrase.Text {
+func MembersText(members []shardmap.Member) phrase.Text {
 	var formats []string
 	var args []any
 	for _, m := range members {
-		formats = append(formats, "%d@%d"+choose(m.Learner, "(learner)", "")+choose(m.Gone, "(gone)", ""))
+		formats = append(formats, "%d@%d"+Choose(m.Learner, "(learner)", "")+Choose(m.Gone, "(gone)", ""))
 		args = append(args, m.Replica, m.Node)
 	}
 	return phrase.New(strings.Join(formats, " "), args...)
@@ -67,7 +70,7 @@ func membersText(members []shardmap.Member) phrase.Text {
 // NamesIn returns the names of the nodes of a state.
 func NamesIn(s *State) phrase.Names {
 	return func(id uint64) string {
-		n, _ := s.node(raft.NodeID(id))
+		n, _ := NodeOf(s, raft.NodeID(id))
 		return n.Name
 	}
 }
@@ -80,16 +83,16 @@ func TimeText(unixMilli int64) string {
 	return time.UnixMilli(unixMilli).UTC().Format(time.RFC3339Nano)
 }
 
-// clip truncates a reason to reasonMax bytes.
-func clip(reason string) string {
+// Clip truncates a reason to reasonMax bytes.
+func Clip(reason string) string {
 	if len(reason) > reasonMax {
 		return reason[:reasonMax]
 	}
 	return reason
 }
 
-// choose returns a if isFirst is true, and otherwise b.
-func choose[T any](isFirst bool, a, b T) T {
+// Choose returns a if isFirst is true, and otherwise b.
+func Choose[T any](isFirst bool, a, b T) T {
 	if isFirst {
 		return a
 	}

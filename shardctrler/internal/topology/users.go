@@ -82,7 +82,7 @@ func (NoteRestore) tag() byte { return tagNoteRestore }
 
 func (MissingRights) tag() byte { return tagMissingRights }
 
-func (c UserOrder) tag() byte { return choose(c.Host == "", tagSigned, tagSignedAt) }
+func (c UserOrder) tag() byte { return Choose(c.Host == "", tagSigned, tagSignedAt) }
 
 // ErrUserChanged refuses a PutUser that conflicts with a concurrent one. The caller can retry at once.
 var ErrUserChanged = errors.New("the user has just been changed by another call")
@@ -212,7 +212,7 @@ func (d *draft) noteRestore(c NoteRestore) {
 		if e.Kind != kind {
 			continue
 		}
-		if e.User == d.author && e.Reason == clip(c.Description) && d.Time-e.Time < restoreNotedEvery.Milliseconds() {
+		if e.User == d.author && e.Reason == Clip(c.Description) && d.Time-e.Time < restoreNotedEvery.Milliseconds() {
 			return
 		}
 		break

@@ -1,4 +1,4 @@
-package topology
+package topology_test
 
 import (
 	"fmt"
@@ -8,83 +8,86 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topologytest"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 func TestUsers(t *testing.T) {
-	r := afterBringUp(t)
-	r.mustApply(t, UserOrder{User: "ops", Order: PutUser{Name: "app", Rules: "on", RedactedRules: "on"}})
-	first := r.state.Map()
+	r := topologytest.AfterBringUp(t, planner.Plan)
+	r.MustApply(t, topology.UserOrder{User: "ops", Order: topology.PutUser{Name: "app", Rules: "on", RedactedRules: "on"}})
+	first := r.State.Map()
 	if want := (shardmap.Access{Revision: first.Revision, Users: []shardmap.User{{Name: "app", Rules: "on", Revision: first.Revision}}}); !reflect.DeepEqual(first.Access, want) {
 		t.Fatalf("the map has %+v, want %+v", first.Access, want)
 	}
-	r.wantRefusal(t, PutUser{Name: "app", Rules: "off"}, "just been changed")
-	r.wantRefusal(t, PutUser{Name: "gone", Rules: "off", BaseRevision: first.Revision}, "just been changed")
-	r.wantRefusal(t, PutUser{Name: "large", Rules: strings.Repeat("x", limits.UserBytesMax+1)}, "limit")
-	r.mustApply(t, PutUser{Name: "app", Rules: "off", BaseRevision: first.Revision})
-	r.mustApply(t, PutUser{Name: "other", Rules: "on"})
-	r.mustApply(t, UserOrder{User: "root", Order: DeleteUsers{Names: []string{"app", "none", "app"}}})
-	r.mustApply(t, SetEnforced{On: true})
-	if a := r.state.Map().Access; !a.Enforced || len(a.Users) != 1 || a.Users[0].Name != "other" || a.Revision != uint64(r.state.Revision) {
+	r.WantRefusal(t, topology.PutUser{Name: "app", Rules: "off"}, "just been changed")
+	r.WantRefusal(t, topology.PutUser{Name: "gone", Rules: "off", BaseRevision: first.Revision}, "just been changed")
+	r.WantRefusal(t, topology.PutUser{Name: "large", Rules: strings.Repeat("x", limits.UserBytesMax+1)}, "limit")
+	r.MustApply(t, topology.PutUser{Name: "app", Rules: "off", BaseRevision: first.Revision})
+	r.MustApply(t, topology.PutUser{Name: "other", Rules: "on"})
+	r.MustApply(t, topology.UserOrder{User: "root", Order: topology.DeleteUsers{Names: []string{"app", "none", "app"}}})
+	r.MustApply(t, topology.SetEnforced{On: true})
+	if a := r.State.Map().Access; !a.Enforced || len(a.Users) != 1 || a.Users[0].Name != "other" || a.Revision != uint64(r.State.Revision) {
 		t.Errorf("the map has %+v, want enforced rights and only the user \"other\", at the latest revision", a)
 	}
 	if first.Access.Users[0].Rules != "on" {
 		t.Error("a published map has changed")
 	}
 	got := ""
-	for _, e := range r.state.Events[len(r.state.Events)-5:] {
+	for _, e := range r.State.Events[len(r.State.Events)-5:] {
 		got += e.Kind + ":" + e.User + " "
 	}
 	if want := "set-user:ops set-user: set-user: delete-user:root enforce-access: "; got != want {
 		t.Errorf("the events are %q, want %q", got, want)
 	}
-	restored := new(State)
-	for _, k := range []recordKey{{kind: recordAccess}, r.state.Events[len(r.state.Events)-2].key(), r.state.Users[0].key()} {
-		value, _ := r.state.record(k)
-		if err := restored.load(k.encode(), value); err != nil {
+	restored := new(topology.State)
+	for _, k := range []topology.RecordKey{topology.KeyOfKind(topology.RecordAccess), r.State.Events[len(r.State.Events)-2].Key(), r.State.Users[0].Key()} {
+		value, _ := r.State.Record(k)
+		if err := restored.Load(k.Encode(), value); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if !reflect.DeepEqual(restored.access(), r.state.access()) || restored.Events[0].User != "root" {
-		t.Errorf("the restored records have the users %+v and the events %+v, want the original users and an event by root", restored.access(), restored.Events)
+	if !reflect.DeepEqual(restored.AccessInMap(), r.State.AccessInMap()) || restored.Events[0].User != "root" {
+		t.Errorf("the restored records have the users %+v and the events %+v, want the original users and an event by root", restored.AccessInMap(), restored.Events)
 	}
 }
 
 func TestAllUsersHaveALimit(t *testing.T) {
-	r, rules := afterBringUp(t), strings.Repeat("x", limits.UserBytesMax-8)
+	r, rules := topologytest.AfterBringUp(t, planner.Plan), strings.Repeat("x", limits.UserBytesMax-8)
 	for i := range limits.UsersBytesMax / limits.UserBytesMax {
-		r.mustApply(t, PutUser{Name: fmt.Sprint(i), Rules: rules})
+		r.MustApply(t, topology.PutUser{Name: fmt.Sprint(i), Rules: rules})
 	}
-	r.wantRefusal(t, PutUser{Name: "more", Rules: rules}, "all users")
-	r.mustApply(t, PutUser{Name: "0", Rules: rules, BaseRevision: r.state.Users[0].Revision})
+	r.WantRefusal(t, topology.PutUser{Name: "more", Rules: rules}, "all users")
+	r.MustApply(t, topology.PutUser{Name: "0", Rules: rules, BaseRevision: r.State.Users[0].Revision})
 }
 
 func TestMissingRights(t *testing.T) {
-	r, both := afterBringUp(t), MissingRights{Users: true, Enforcement: true}
-	r.state.Level = protocol.Level7
-	r.wantRefusal(t, both, "feature level 8")
-	r.state.Level = protocol.Level8
+	r, both := topologytest.AfterBringUp(t, planner.Plan), topology.MissingRights{Users: true, Enforcement: true}
+	r.State.Level = protocol.Level7
+	r.WantRefusal(t, both, "feature level 8")
+	r.State.Level = protocol.Level8
 	for _, step := range []struct {
-		command Command
-		want    MissingRights
+		command topology.Command
+		want    topology.MissingRights
 	}{
-		{MissingRights{Users: true}, MissingRights{Users: true}},
-		{MissingRights{Enforcement: true}, both},
-		{MissingRights{}, MissingRights{}},
+		{topology.MissingRights{Users: true}, topology.MissingRights{Users: true}},
+		{topology.MissingRights{Enforcement: true}, both},
+		{topology.MissingRights{}, topology.MissingRights{}},
 		{both, both},
-		{PutUser{Name: "app", Rules: "on"}, MissingRights{Enforcement: true}},
-		{SetEnforced{On: true}, MissingRights{}},
-		{both, MissingRights{Users: true}},
+		{topology.PutUser{Name: "app", Rules: "on"}, topology.MissingRights{Enforcement: true}},
+		{topology.SetEnforced{On: true}, topology.MissingRights{}},
+		{both, topology.MissingRights{Users: true}},
 	} {
-		r.mustApply(t, step.command)
-		restored, key := new(State), recordKey{kind: recordAccess}
-		if value, exists := r.state.record(key); exists {
-			if err := restored.load(key.encode(), value); err != nil {
+		r.MustApply(t, step.command)
+		restored, key := new(topology.State), topology.KeyOfKind(topology.RecordAccess)
+		if value, exists := r.State.Record(key); exists {
+			if err := restored.Load(key.Encode(), value); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if r.state.Access.missing != step.want || restored.Access != r.state.Access {
-			t.Errorf("after %+v the state has %+v, and its record %+v; want that %+v is missing", step.command, r.state.Access, restored.Access, step.want)
+		if topology.MissingInAccess(r.State.Access) != step.want || restored.Access != r.State.Access {
+			t.Errorf("after %+v the state has %+v, and its record %+v; want that %+v is missing", step.command, r.State.Access, restored.Access, step.want)
 		}
 	}
 }

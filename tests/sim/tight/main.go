@@ -32,16 +32,16 @@ type limit struct{ dir, name, value string }
 var limits = []limit{
 	{"raft/multiraft", "nonMembersMax", "1"},
 
-	{"shardctrler/internal/topology", "birthsMax", "1"},
-	{"shardctrler/internal/topology", "changesMax", "1"},
+	{"shardctrler/internal/planner", "birthsMax", "1"},
+	{"shardctrler/internal/planner", "changesMax", "1"},
 	{"shardctrler/internal/topology", "configsMax", "2"},
 	{"shardctrler/internal/topology", "configsMin", "1"},
 	{"shardctrler/internal/topology", "decisionsMax", "2"},
-	{"shardctrler/internal/topology", "incomingMax", "1"},
+	{"shardctrler/internal/planner", "incomingMax", "1"},
 	{"shardctrler/internal/topology", "MovesPerGroup", "1"},
 	{"shardctrler/internal/topology", "MovesAtOnce", "2"},
-	{"shardctrler/internal/topology", "preferencesMax", "1"},
-	{"shardctrler/internal/topology", "transfersMax", "1"},
+	{"shardctrler/internal/planner", "preferencesMax", "1"},
+	{"shardctrler/internal/planner", "transfersMax", "1"},
 
 	{"shardctrler", "sendsMax", "1"},
 

@@ -1,0 +1,22 @@
+package planner
+
+import (
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// AddGroupsCommand returns the command that adds n groups on the emptiest live nodes. When the command is applied, it is refused
+// unless the given config number is still the latest. The config number 0 skips that check.
+func AddGroupsCommand(s *topology.State, observed topology.Observed, n int, config shardmap.ConfigNum) (topology.Command, error) {
+	p := newPlanner(s, observed)
+	if want := int(s.Policy.Replicas); len(p.liveCandidates) < want {
+		if len(topology.MaintenancesOf(s)) > 0 {
+			return nil, topology.Stalef("%d nodes are up and not in maintenance, and a group needs %d", len(p.liveCandidates), want)
+		}
+		return nil, topology.Stalef("%d nodes are up, and a group needs %d: add nodes first", len(p.liveCandidates), want)
+	}
+	if n <= 0 || n > topology.GroupsAddedMax {
+		return nil, topology.Invalidf("%d groups: want 1 to %d at once", n, topology.GroupsAddedMax)
+	}
+	return topology.AddGroups{Groups: p.placeGroups(n), Config: config}, nil
+}

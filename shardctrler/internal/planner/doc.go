@@ -1,0 +1,59 @@
+// Package planner decides what the config group should do next, and explains and forecasts those decisions.
+//
+// # How it works
+//
+// Everything here is a pure function of a [topology.State] and a [topology.Observed]: no clock, no goroutine, no network.
+// Package topology defines the terms.
+//
+//	Plan        operations, each with its reason
+//	Queue       the copies that run or wait
+//	Foresee     what a change would cause
+//	Explain...  why something is where it is
+//	Replay      whether a stored decision would be made again
+//
+// Applying a log entry never runs this package, so it is free to improve. What it calls in package topology is mostly
+// frozen. If a rule there does not suit a plan, write another rule here.
+//
+// # Steps
+//
+// A plan first builds an index of the cluster (layout.go), with the size of each shard (sizes.go) and the room
+// on each disk (disks.go). Then each step decides one thing:
+//
+//	plan_regroup.go   how many groups there are
+//	plan_separate.go  whether each shard gets its own group
+//	plan_replicas.go  which learners become voters, and which replicas a group has too many
+//	queue.go          which copies of shards and replicas run; below feature level 6, see plan_moves_level5.go
+//	plan_zones.go     which replicas move to another zone
+//	plan_orders.go    which replicas move, or stay, because an operator has said so
+//	plan_leaderzone.go which replicas move into the zone for leaders
+//	plan_spread.go    which replicas move to an emptier disk
+//	plan_leaders.go   which nodes lead
+//	plan_load_leaders.go which leaders leave a hot node
+//	plan_load.go      which shards leave a hot node or group, from feature level 7 on
+//	plan_bytes.go     which shards leave a large group
+//
+// All steps avoid nodes that keep failing; see plan_probation.go. For damaged replicas, see plan_damage.go. For
+// nodes that restart, see plan_restarts.go, and for those without a zone, zoning.go. neighbours.go keeps ranges of
+// hash slots together. No step reacts to the small differences that a later step causes, so planning converges.
+//
+// A release may plan differently from earlier ones, if it proposes only operations that the cluster's feature level
+// knows. So each check of a level in the planner says what needs that level.
+//
+// # Where to add things
+//
+// A new rule needs:
+//
+//   - a step in a file plan_*.go, a call in plan.go, and a line in the list above. A step that copies data goes through the
+//     queue;
+//   - its inputs in topology.Observed and in the encoding of scenes (topology/scene.go), behind a feature level. Otherwise
+//     a replay lacks them. observed.go removes the inputs that the cluster's level does not store;
+//   - if it waits for time to pass: an obstacle in outlook.go, so that operators see what the cluster waits for;
+//   - if it decides where something is: a fact in explain.go;
+//   - a test on a fleet (fleet_test.go). TestPlansInAnyHistory checks that planning still converges.
+//
+// A new operation needs what package topology lists, and its cases in explain_decision.go and explain_check.go. If it
+// stays pending, foresee.go and plan_world_test.go must carry it out, and so must reconciler_send.go and execute.go in
+// package shardctrler.
+//
+// A new order needs its command line and its explanation in explain_decision.go. If it copies data, disks.go checks the room.
+package planner

@@ -1,0 +1,51 @@
+package planner
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+)
+
+func wantFact(t *testing.T, x *Explanation, err error, want string) {
+	t.Helper()
+	if err != nil || !strings.Contains(strings.Join(x.Facts, "\n"), want) {
+		t.Errorf("got %+v and the error %v, want the fact %q", x, err, want)
+	}
+}
+
+func TestExplainWhyThePreferredNodeWaits(t *testing.T) {
+	f := maintenanceFleet(t, 3, "a")
+	g := f.state.Groups[1]
+	f.mustOrder(maintain(g.Preferred))
+	f.settle()
+	x, err := ExplainGroup(f.state, f.observe(), g.ID)
+	wantFact(t, x, err, "preferred, but is in maintenance until")
+	f.mustOrder(topology.MaintainNode{Node: g.Preferred, End: true})
+	for want, change := range map[string]func(*topology.Observed){
+		"can take over now": func(*topology.Observed) {},
+		"for up to 30s": func(o *topology.Observed) {
+			CopyLeaderHolds(o, topology.Observed{Groups: []topology.ObservedGroup{{ID: g.ID, Hold: true}}})
+		},
+		"change of members": func(o *topology.Observed) { o.Groups[1].Joint = true },
+		"up and ready":      func(o *topology.Observed) { o.Nodes[g.Preferred-1].Ready = false },
+	} {
+		o := f.observe()
+		change(&o)
+		x, err := ExplainGroup(f.state, o, g.ID)
+		wantFact(t, x, err, want)
+	}
+}
+
+func TestExplainTheCPUOfAShard(t *testing.T) {
+	f := maintenanceFleet(t, 3, "a")
+	o := f.observe()
+	g := &o.Groups[1]
+	shards := f.state.ShardsOf(g.ID)
+	g.Measured, g.Loads = time.Minute, []topology.ShardLoad{{Shard: shards[0]}, {Shard: shards[1]}}
+	topology.SetCost(&g.Loads[0], 123_000, 0)
+	topology.SetCost(&g.Loads[1], 400_000, 0)
+	x, err := ExplainShard(f.state, o, shards[0])
+	wantFact(t, x, err, "its requests use 12.3 % of a core")
+}

@@ -1,0 +1,185 @@
+package planner
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// This file decides when load moves shards. Design decision 73 in docs/decisions has the reasons.
+
+// reasonsMax limits how many nodes and groups a reason explains.
+const reasonsMax = 4
+
+// isAtRest reports whether nothing else is planned, no shard has moved for a while, and all loads are known.
+func (p *planner) isAtRest() bool {
+	s := p.state
+	anyMoves := len(p.routes) > 0 || len(s.MovingShards()) > 0
+	if len(s.Config().Owners) == 0 || p.observed.Quiet < topology.LoadSettleTime || anyMoves || len(p.operations) > 0 || !p.mayBalanceData() {
+		return false
+	}
+	return !slices.ContainsFunc(topology.DataGroups(s), func(g topology.Group) bool {
+		observed, _ := p.observedGroup(g.ID)
+		return !g.Leaving && (!g.Born || observed.Leader == 0 || observed.Measured < topology.LoadSettleTime)
+	})
+}
+
+// balanceLoad moves shards because of their load. Below feature level 7 it moves none.
+func (p *planner) balanceLoad() {
+	switch config := p.state.Config(); {
+	case !p.isAtRest():
+	case config.Expected.Group != 0 && !config.Noted:
+		p.noteEffect(config)
+	case p.loads != nil:
+		p.relieveByShards()
+	}
+}
+
+// noteEffect records the loads that the last Reassign has led to.
+func (p *planner) noteEffect(config topology.Config) {
+	e, note := config.Expected, topology.NoteEffect{Config: config.Num}
+	for _, id := range topology.ServingGroups(p.state) {
+		if observed, _ := p.observedGroup(id); id == e.Group {
+			note.Has = servedLoad(p.state, observed)
+		} else {
+			note.Others = max(note.Others, servedLoad(p.state, observed))
+		}
+	}
+	p.add(note, "config %d was expected to leave group %d with a load of %d; it has %d, and no other group has more than %d",
+		config.Num, e.Group, e.Weight, note.Has, note.Others)
+}
+
+// bottleneck is a node or a group that may need relief.
+type bottleneck struct {
+	subject string
+	topology.Strain
+	*topology.Budget
+	// node is 0 for a group.
+	node raft.NodeID
+	// groups has the groups whose shards cause its work.
+	groups []*groupLoad
+}
+
+func (n *nodeLoad) bottleneck() bottleneck {
+	return bottleneck{topology.SubjectNode(n.ID), n.Strain, &n.Budget, n.ID, n.replicas}
+}
+
+func (g *groupLoad) bottleneck() bottleneck {
+	return bottleneck{topology.SubjectGroup(g.ID), g.Strain, &g.Budget, 0, []*groupLoad{g}}
+}
+
+// share returns what some work in a group takes at the bottleneck.
+func (b bottleneck) share(w topology.ReplicaWork, g *groupLoad) int64 {
+	switch {
+	case b.node != 0:
+		return g.share(w, b.node)
+	case g == b.groups[0]:
+		return w.AtLeader
+	}
+	return 0
+}
+
+func compareUtilization(a, b topology.Budget) int {
+	return cmp.Compare(a.Utilization(), b.Utilization())
+}
+
+// hotNodes returns the hot and the critical nodes, the busiest first.
+func (p *planner) hotNodes() (hot []*nodeLoad) {
+	for _, candidate := range p.liveCandidates {
+		if n := p.loads.node(candidate.ID); n.IsHot() || n.IsCritical(n.Utilization()) {
+			hot = append(hot, n)
+		}
+	}
+	slices.SortStableFunc(hot, func(a, b *nodeLoad) int { return compareUtilization(b.Budget, a.Budget) })
+	return hot
+}
+
+// bottlenecks returns the hot nodes and groups, the busiest first.
+func (p *planner) bottlenecks() (hot []bottleneck) {
+	for _, n := range p.hotNodes() {
+		if !n.isSettling {
+			hot = append(hot, n.bottleneck())
+		}
+	}
+	for _, g := range p.loads.groups {
+		if g.IsHot() {
+			hot = append(hot, g.bottleneck())
+		}
+	}
+	slices.SortStableFunc(hot, func(a, b bottleneck) int { return compareUtilization(*b.Budget, *a.Budget) })
+	return hot
+}
+
+// relieveByShards moves shards away from the hot nodes and groups, if that pays.
+func (p *planner) relieveByShards() {
+	hot := p.bottlenecks()
+	if len(hot) == 0 {
+		return
+	}
+	search := p.newReliefSearch()
+	var reasons []string
+	for _, b := range hot {
+		if b.Utilization() < topology.StillNearLimit {
+			// The relief of another one has helped.
+			continue
+		}
+		r := search.find(b)
+		if !r.helps() || b.Over < r.wait() {
+			continue
+		}
+		search.accept(r)
+		reasons = append(reasons, fmt.Sprintf("%s is near its limit: %s, which pays after %v", b.subject, r.text(), r.wait()))
+	}
+	if len(reasons) > reasonsMax {
+		reasons = append(reasons[:reasonsMax], fmt.Sprintf("and %d more", len(reasons)-reasonsMax))
+	}
+	if len(reasons) > 0 {
+		p.add(p.reassignOf(search.accepted), "%s", strings.Join(reasons, "; "))
+	}
+}
+
+func (p *planner) reassignOf(moves []reliefMove) topology.Reassign {
+	first := moves[0].from
+	observed, _ := p.observedGroup(first.ID)
+	r := topology.Reassign{Config: p.state.Config().Num, Expected: topology.Expectation{Group: first.ID, Weight: servedLoad(p.state, observed)}}
+	for _, m := range moves {
+		r.Shards = append(r.Shards, topology.Reassigned{Shard: m.load.Shard, To: m.to.ID})
+		switch first {
+		case m.from:
+			r.Expected.Weight -= totalOf(m.load)
+		case m.to:
+			r.Expected.Weight += totalOf(m.load)
+		}
+	}
+	slices.SortFunc(r.Shards, func(a, b topology.Reassigned) int { return cmp.Compare(a.Shard, b.Shard) })
+	return r
+}
+
+func percentText(fraction float64) string { return fmt.Sprintf("%.0f %%", 100*max(0, fraction)) }
+
+// limitWork keeps the shardBalancer from undoing a relief, and from making one necessary.
+func (p *planner) limitWork(d *shardBalancer) {
+	m, works := p.loads, make([]topology.ReplicaWork, len(p.state.Shards))
+	for _, group := range d.serving {
+		observed, _ := p.observedGroup(group.id)
+		for _, l := range topology.ServedShardLoads(p.state.Shards, group.id, observed.Loads) {
+			works[l.Shard] = topology.WorkOf(l)
+		}
+	}
+	isResting := func(g *groupLoad) bool { return g.Rest > 0 || m.node(g.Leader).Rest > 0 }
+	d.mayMove = func(shard shardmap.ShardID, fromID, toID raft.GroupID) bool {
+		w, from, to := works[shard], m.group(fromID), m.group(toID)
+		fitsGroup := to.With(w.AtLeader) <= from.targetLimit()
+		fitsNodes := m.peakAfterMove(w, from, to) <= comfortable
+		hasRoom := w.AtLeader == 0 || (fitsGroup && fitsNodes)
+		return hasRoom && (isResting(from) || !isResting(to))
+	}
+	d.onMove = func(shard shardmap.ShardID, from, to raft.GroupID) {
+		m.moveShard(works[shard], m.group(from), m.group(to))
+	}
+}

@@ -1,0 +1,70 @@
+package planner
+
+import (
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// planCopies plans which shards and replicas are copied.
+func (p *planner) planCopies() {
+	// The queue needs the operations BeginMoves, YieldMoves and HoldCopies.
+	if p.state.Has(protocol.Level6) {
+		p.queue = newCopyQueue(p)
+		p.queue.moves.collect()
+	} else {
+		p.planMovesByShard()
+	}
+	p.planReplicas()
+	if p.queue != nil {
+		p.queue.schedule()
+	}
+	p.balanceReplicas()
+}
+
+// startMove plans to record the move of a shard.
+func (p *planner) startMove(shard shardmap.ShardID, from, to raft.GroupID) {
+	config := p.state.Config()
+	p.add(topology.StartMove{Shard: shard, From: from, To: to, Generation: p.state.Shards[shard].Generation}, "config %d: %s", config.Num, config.Reason)
+}
+
+func (p *planner) warnOfDamagedShards(shards int) {
+	if shards > 0 {
+		p.warn("%d shards cannot move, because their old or new group has no whole replica", shards)
+	}
+}
+
+// warnOfFullDisks warns of shards that lack room. A move frees space soon after it has ended, so there is no warning
+// while other shards are moving or have just moved.
+func (p *planner) warnOfFullDisks(shards int, bytes int64) {
+	if shards > 0 && p.observed.Quiet >= topology.LoadSettleTime {
+		p.warn("%d shards with %s cannot move, because a disk would be more than %.0f %% full: add nodes, enlarge disks or delete data",
+			shards, bytesize.Text(bytes), 100*fillMax)
+	}
+}
+
+// isLeavingDrainedNode reports whether a group has a replica on a node that is being drained, and another node can take
+// that replica. Shards that are to move into the group wait until the replica has moved, because they would otherwise
+// be copied twice.
+func (view *clusterView) isLeavingDrainedNode(g topology.Group) bool {
+	if !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return view.isDraining(m.Node) }) {
+		return false
+	}
+	return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Learner }) ||
+		slices.ContainsFunc(view.liveCandidates, func(s CandidateNode) bool { return !topology.HasMember(g, s.ID) && view.hasRoom(s.ID, g.ID) })
+}
+
+// isDraining reports whether a node is up and being drained.
+func (view *clusterView) isDraining(id raft.NodeID) bool {
+	n, _ := topology.NodeOf(view.state, id)
+	return n.State == shardmap.NodeDraining
+}
+
+// allRespond reports whether all nodes of a group respond.
+func (view *clusterView) allRespond(g topology.Group) bool {
+	return !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return !view.observedNode(m.Node).Alive })
+}

@@ -1,0 +1,352 @@
+package planner
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// This file decides how many groups there are. Design decision 28 in docs/decisions has the reasons for the numbers.
+
+const (
+	// coresPerGroup is how many cores one group can keep busy on the node of its leader. More groups would only divide
+	// the requests among more frames.
+	coresPerGroup = 8
+	// coresPerGroupBelowLevel6 is the value that earlier releases plan with.
+	coresPerGroupBelowLevel6 = 2
+	// bytesPerGroup is the intended size of a group. It is small enough that a replica is copied within minutes.
+	bytesPerGroup = 16 << 30
+	// groupsPerNode is the fewest groups for each node. With one group per node, nodes in zones of unequal size
+	// could not store equal amounts.
+	groupsPerNode = 2
+	// shardsPerGroup is the fewest shards in a group, so that groups can be equally large. If there are too few
+	// shards for that, each node still gets one group.
+	shardsPerGroup = 4
+	// groupsTolerance is the factor by which the number of groups may differ from the ideal.
+	groupsTolerance = 1.25
+	// leadsTolerance is the factor by which the number of groups that a node leads may differ from the mean.
+	// A node that leads fewer groups can lead larger ones, which compensates for up to this factor.
+	leadsTolerance = 1.2
+
+	// joinWait is how long the set of nodes must be stable before groups are added or removed. Nodes often join
+	// several at a time, and waiting avoids copying data twice.
+	joinWait = 10 * time.Second
+)
+
+// demand holds the inputs that determine the number of groups.
+type demand struct {
+	nodes, shards int
+	cores         float64
+	bytes         int64
+	// downNodes counts the unresponsive nodes, which the field nodes does not include.
+	downNodes int
+	// isBelowLevel6 selects coresPerGroupBelowLevel6.
+	isBelowLevel6 bool
+}
+
+// belowLevel6 returns the demand as earlier releases see it.
+func (d demand) belowLevel6() demand {
+	d.isBelowLevel6 = true
+	return d
+}
+
+// demand collects the inputs that determine the number of groups.
+func (view *clusterView) demand() demand {
+	d := demand{nodes: len(view.liveCandidates), shards: len(view.state.Shards), bytes: view.bytes}
+	d.cores, _ = view.liveCores()
+	for _, n := range view.state.Nodes {
+		if n.State != shardmap.NodeRemoved && !n.Drain && !view.isLive(n.ID) {
+			d.downNodes++
+		}
+	}
+	return d
+}
+
+// liveCores sums the cores of the live nodes. The result all is the plain sum. The result counted determines the number
+// and sizes of groups. From feature level 5 on, it credits the largest node with only as many cores as the second
+// largest has, so that one large machine does not make data move.
+func (view *clusterView) liveCores() (counted, all float64) {
+	largest, second := 0.0, 0.0
+	for _, s := range view.liveCandidates {
+		cores := view.nodeUse(s.ID).cores
+		all += cores
+		second = max(second, min(largest, cores))
+		largest = max(largest, cores)
+	}
+	// Below level 5, a leader of release 0.4.0 may take over, and would add the removed groups again.
+	if !view.state.Has(protocol.Level5) || len(view.liveCandidates) < 2 {
+		return all, all
+	}
+	return all - (largest - second), all
+}
+
+// String describes the demand in advice and in stored reasons.
+func (d demand) String() string {
+	// Each node counts as at least one core, even if several share a smaller machine. With only that minimum, the number
+	// could be wrong and does not affect the advice, so it is left out.
+	if d.cores <= float64(d.nodes) {
+		return fmt.Sprintf("%d nodes with %s of data", d.nodes, bytesize.Text(d.bytes))
+	}
+	return fmt.Sprintf("%d nodes with %g cores and %s of data", d.nodes, math.Round(10*d.cores)/10, bytesize.Text(d.bytes))
+}
+
+// neededGroups is the number of groups that the cores and the data need.
+func (d demand) neededGroups() float64 {
+	groupsForCores := d.cores / coresPerGroup
+	if d.isBelowLevel6 {
+		groupsForCores = d.cores / coresPerGroupBelowLevel6
+	}
+	return max(float64(d.nodes), groupsForCores, float64(d.bytes)/bytesPerGroup)
+}
+
+// perNodeMax returns the most groups per node that the number of shards allows.
+func (d demand) perNodeMax() float64 {
+	return float64(max(1, d.shards/shardsPerGroup/(d.nodes+d.downNodes)))
+}
+
+// idealPerNode is the best number of groups for each node, before it is rounded.
+func (d demand) idealPerNode() float64 {
+	return min(d.perNodeMax(), max(groupsPerNode, d.neededGroups()/float64(d.nodes)))
+}
+
+// wantedGroups returns how many groups the cluster should have, given its current and its initial number. It keeps the
+// groups that earlier releases have made for their cores, so that an upgrade moves no data. Such a cluster adds no groups
+// until it has grown into them.
+func (d demand) wantedGroups(current, initial int) int {
+	best, formerBest := d.bestGroups(current, initial), d.belowLevel6().bestGroups(current, initial)
+	hasSurplusByRule := best < current && best < formerBest
+	if hasSurplusByRule && float64(current) <= groupsTolerance*float64(formerBest) {
+		return current
+	}
+	return best
+}
+
+// bestGroups returns the number of groups that fits the demand. A new number is a multiple of the number of nodes, so
+// that all nodes lead equally many groups.
+func (d demand) bestGroups(current, initial int) int {
+	isNearIdeal := func(perNode float64) bool {
+		return perNode*groupsTolerance >= d.idealPerNode() && perNode <= groupsTolerance*d.idealPerNode()
+	}
+	totalGroups := func(perNode float64) int { return min(int(perNode)*d.nodes, d.shards, topology.GroupsMax/2) }
+	perNode := float64(current) / float64(d.nodes)
+	switch {
+	case current == initial && current >= d.nodes && float64(current)*groupsTolerance >= d.neededGroups():
+		// A small cluster keeps its initial groups.
+		return current
+	case d.downNodes > 0 && current >= d.nodes && perNode*groupsTolerance >= d.idealPerNode():
+		// The nodes that are down may return.
+		return current
+	case isNearIdeal(perNode) && math.Ceil(perNode) <= leadsTolerance*perNode && math.Floor(perNode)*leadsTolerance >= perNode:
+		return current
+	case isNearIdeal(perNode) && isNearIdeal(math.Round(perNode)):
+		return totalGroups(min(d.perNodeMax(), math.Round(perNode)))
+	}
+	return totalGroups(math.Round(d.idealPerNode()))
+}
+
+// regroup adds or removes groups, and reports whether it has planned that.
+func (p *planner) regroup() bool {
+	s := p.state
+	current, d := len(topology.ServingGroups(s)), p.demand()
+	if len(s.Config().Owners) == 0 || len(s.Doubts) > 0 || d.nodes < int(s.Policy.Replicas) || !p.allReported {
+		return false
+	}
+	// sharedGroups is the best number of groups, unless each shard is to have its own group.
+	sharedGroups := d.wantedGroups(current, int(s.Policy.Groups))
+	want, wantsGroupPerShard := sharedGroups, p.needsGroupPerShard(d, current)
+	if wantsGroupPerShard {
+		want = d.shards
+	}
+	p.adviseOnGroups(d, current, want)
+	if !s.Policy.AutoGroups {
+		return false
+	}
+	if lostNewGroups := p.lostNewGroups(); len(lostNewGroups) > 0 && len(lostNewGroups) < current {
+		return p.removeGroups(lostNewGroups, "the nodes of new groups were lost before these had a leader")
+	}
+	switch {
+	case want == current || !p.mayBalanceData():
+		return false
+	case p.observed.Steady < joinWait:
+		p.regrouping = true
+		return false
+	case want > current && wantsGroupPerShard && p.separateShards(d):
+		return true
+	case want > current && wantsGroupPerShard && sharedGroups <= current:
+		return false
+	case want > current:
+		p.addGroups(sharedGroups-current, fmt.Sprintf("%v need %d groups", d, sharedGroups))
+		return true
+	}
+	return p.allHaveLeaders() && p.removeGroups(p.groupsToRemove(current-want), fmt.Sprintf("%v need only %d groups", d, want))
+}
+
+// adviseOnGroups adds advice if the number of groups or shards limits the cluster.
+func (p *planner) adviseOnGroups(d demand, current, want int) {
+	s := p.state
+	if d.shards < shardsPerGroup*d.nodes {
+		p.advise("%d shards are too few to spread evenly over %d nodes; only a new cluster can have more", d.shards, d.nodes)
+	}
+	if groupBytes := d.bytes / int64(max(current, want)); groupBytes > 2*bytesPerGroup {
+		remedy := "create a standby with more --shards, and switch to it; see `flotilla follow --help`"
+		// See needsGroupPerShard.
+		if !s.Has(protocol.Level5) && d.outgrowsShards() && d.bytes/int64(d.shards) <= 2*bytesPerGroup {
+			remedy = "after `flotilla upgrade finish`, each shard can have its own group"
+		}
+		p.advise("with %d shards, groups have at least %s on average, so repairs are slow: %s", d.shards, bytesize.Text(groupBytes), remedy)
+	}
+	tooFew := want > current && (current < d.nodes || float64(2*current) < d.neededGroups())
+	tooMany := current > 4*want
+	needsAdvice := tooFew || tooMany
+	if s.Policy.AutoGroups || !needsAdvice {
+		return
+	}
+	// The command Set needs level 4.
+	if s.Has(protocol.Level4) {
+		p.advise("there are %d groups, but %v should have %d: `flotilla settings set groups auto` lets the cluster adjust them",
+			current, d, want)
+	} else if tooFew {
+		p.advise("there are %d groups for %d nodes: after `flotilla upgrade finish`, "+
+			"`flotilla settings set groups auto` lets the cluster adjust them", current, d.nodes)
+	}
+}
+
+// lostNewGroups returns the new groups that lost their nodes before they had a leader, and so will never have one.
+func (view *clusterView) lostNewGroups() (groups []raft.GroupID) {
+	for _, g := range topology.DataGroups(view.state) {
+		lost := 0
+		for _, m := range g.Members {
+			if !view.keepsReplicas(m.Node) && !view.isDraining(m.Node) {
+				lost++
+			}
+		}
+		if !g.Born && !g.Initial && !g.Leaving && 2*lost >= len(g.Members) {
+			groups = append(groups, g.ID)
+		}
+	}
+	return groups
+}
+
+// allHaveLeaders reports whether each group has a leader.
+func (view *clusterView) allHaveLeaders() bool {
+	return !slices.ContainsFunc(view.state.Groups, func(g topology.Group) bool {
+		observed, _ := view.observedGroup(g.ID)
+		return observed.Leader == 0
+	})
+}
+
+// addGroups creates n groups on the emptiest nodes, and gives them their share of the shards.
+func (p *planner) addGroups(n int, reason string) {
+	b := topology.Rebalance{Config: p.state.Config().Num, Add: p.placeGroups(n)}
+	d := p.newShardBalancer()
+	for i, g := range b.Add {
+		d.serving = append(d.serving, &balancedGroup{id: p.state.LastGroup + 1 + raft.GroupID(i), nodes: g.Nodes})
+	}
+	share := d.totalWeight / float64(len(d.serving))
+	for _, group := range d.serving[len(d.serving)-n:] {
+		group.target = share
+	}
+	for _, group := range d.serving[:len(d.serving)-n] {
+		// Shrink the old groups proportionally, so that no shard moves between them.
+		group.target = group.weight * float64(len(d.serving)-n) / float64(len(d.serving))
+	}
+	b.Shards = p.gatherNeighbours(d.balance(len(p.state.Shards)))
+	p.add(b, "%s: %d are added, and get %s", reason, n, p.shardsText(b.Shards))
+}
+
+// removeGroups plans to remove groups and to give their shards to the others. It returns false if the disks have no
+// room for that.
+func (p *planner) removeGroups(groups []raft.GroupID, reason string) bool {
+	if len(groups) == 0 {
+		return false
+	}
+	d := p.newShardBalancer()
+	freedWeight := 0.0
+	for _, group := range d.serving {
+		if _, group.isLeaving = slices.BinarySearch(groups, group.id); group.isLeaving {
+			freedWeight += group.weight
+		}
+	}
+	for _, group := range d.serving {
+		group.target = group.weight + freedWeight/float64(len(d.serving)-len(groups))
+		if group.isLeaving {
+			// With a negative target weight, the group always has the largest surplus, so the shardBalancer takes all
+			// its shards.
+			group.target, group.isFull = -d.totalWeight, true
+		}
+	}
+	b := topology.Rebalance{Config: p.state.Config().Num, Remove: groups, Shards: p.gatherNeighbours(d.balance(len(p.state.Shards)))}
+	if slices.ContainsFunc(d.serving, func(group *balancedGroup) bool { return group.isLeaving && len(group.shards) > 0 }) {
+		// Undo the shardBalancer's assignments.
+		p.layout = layoutOf(p.state, p.observed)
+		return false
+	}
+	p.add(b, "%s: %d are removed, and the others get %s", reason, len(groups), p.shardsText(b.Shards))
+	return true
+}
+
+// groupsToRemove returns up to n groups to remove, sorted by ID. It prefers those that lack replicas, because removing
+// them saves the copies for the repair, and then those on the fullest nodes. Groups with pinned shards or
+// replicas stay.
+func (view *clusterView) groupsToRemove(n int) (groups []raft.GroupID) {
+	type candidate struct {
+		id              raft.GroupID
+		missingReplicas int
+		nodes           []*nodeUse
+	}
+	config, pinned := view.state.Config(), make(map[raft.GroupID]bool)
+	for _, shard := range topology.FixedShards(&view.state.Holds, config.Pinned) {
+		pinned[config.Owners[shard]] = true
+	}
+	var remaining []candidate
+	for _, g := range topology.DataGroups(view.state) {
+		c := candidate{id: g.ID, missingReplicas: view.missingReplicas(g)}
+		for _, m := range g.Members {
+			if view.keepsReplicas(m.Node) {
+				c.nodes = append(c.nodes, view.nodeUse(m.Node))
+			}
+		}
+		if !g.Leaving && !pinned[g.ID] && len(topology.PlacementOf(view.state, g.ID).Pins) == 0 {
+			remaining = append(remaining, c)
+		}
+	}
+	removedWeight := make(map[*nodeUse]float64)
+	fullness := func(c candidate) (sum float64) {
+		for _, n := range c.nodes {
+			sum += n.fullness(-removedWeight[n])
+		}
+		return sum
+	}
+	for len(groups) < n && len(remaining) > 0 {
+		best := slices.MaxFunc(remaining, func(a, b candidate) int {
+			if a.missingReplicas != b.missingReplicas {
+				return cmp.Compare(a.missingReplicas, b.missingReplicas)
+			}
+			return cmp.Or(cmp.Compare(fullness(a), fullness(b)), cmp.Compare(a.id, b.id))
+		})
+		for _, n := range best.nodes {
+			removedWeight[n] += view.groupUse(best.id).replicaWeight
+		}
+		groups = append(groups, best.id)
+		remaining = slices.DeleteFunc(remaining, func(c candidate) bool { return c.id == best.id })
+	}
+	slices.Sort(groups)
+	return groups
+}
+
+// shardsText formats the number and the size of the moved shards.
+func (view *clusterView) shardsText(moved []topology.Reassigned) string {
+	bytes := int64(0)
+	for _, m := range moved {
+		bytes += view.sizes.bytes[m.Shard]
+	}
+	return fmt.Sprintf("%d shards with %s", len(moved), bytesize.Text(bytes))
+}

@@ -1,0 +1,456 @@
+package planner
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// This file decides on which nodes the replicas of each group are. A group changes its members in two steps: it
+// adds learners, and when they have caught up, one joint step makes them voters and removes others. Each plan
+// starts from what is observed, so a lost step is simply planned again.
+
+const (
+	// changesMax limits the pending membership changes.
+	changesMax = 16
+	// incomingMax limits the replicas that one node receives at a time.
+	incomingMax = 2
+	// preferencesMax limits the preferred leaders that one plan changes.
+	preferencesMax = 64
+)
+
+// stableGroup is a group that needs no change, so one of its replicas may move to an emptier node.
+type stableGroup struct {
+	group  topology.Group
+	voters []topology.ObservedMember
+	leader raft.NodeID
+}
+
+// planReplicas gives each group the replicas that it should have. From feature level 6 on, it leaves it to the queue to
+// add the learners of data groups.
+func (p *planner) planReplicas() {
+	for _, g := range topology.DataGroups(p.state) {
+		// From feature level 6 on, all swaps count before any is judged. Otherwise the node of a new learner could look
+		// too full to the plan that follows, which would remove the learner and add it again forever.
+		if p.pending[g.ID] || p.queue != nil {
+			p.expectSwap(g)
+		}
+	}
+	for _, g := range p.state.Groups {
+		p.planGroupReplicas(g)
+	}
+	if len(p.groupsWithoutRoom) > 0 {
+		p.warn("groups %s lack replicas, because a disk would be more than %.0f %% full: add nodes, enlarge disks or delete data",
+			topology.IDsText(p.groupsWithoutRoom), 100*fillMax)
+	}
+}
+
+// balanceReplicas evens out the zones and the disks.
+func (p *planner) balanceReplicas() {
+	if p.allReported {
+		// Uneven zones are a danger, so this step runs even while balancing is off.
+		p.evenOutZones()
+		p.fillLeaderZone()
+	}
+	if p.mayBalanceData() {
+		p.spreadReplicas()
+	}
+}
+
+// expectSwap finds the voter that a pending learner will replace, and counts it in the layout as having left its node.
+// Otherwise the node would still look too full, and another group would move a replica away from it too.
+func (p *planner) expectSwap(g topology.Group) {
+	var incoming, kept []topology.ObservedMember
+	for _, m := range p.groupUse(g.ID).members {
+		if m.Learner {
+			incoming = append(incoming, topology.ObservedMember{Member: m})
+		} else if p.keepsReplicas(m.Node) {
+			kept = append(kept, topology.ObservedMember{Member: m})
+		}
+	}
+	if len(incoming) > 0 && len(kept) >= int(p.state.Policy.Replicas) {
+		outgoing, _ := p.voterToReplace(g.ID, incoming[0], kept)
+		p.release(g.ID, outgoing.Node)
+		p.expectedToLeave[g.ID] = outgoing.Node
+	}
+}
+
+// missingReplicas returns how many more healthy replicas a group should have, counting learners.
+func (view *clusterView) missingReplicas(g topology.Group) int {
+	want := int(view.state.Policy.Replicas)
+	if g.ID == raft.ConfigGroup {
+		want = len(g.Members)
+	}
+	for _, m := range g.Members {
+		if view.keepsReplicas(m.Node) {
+			want--
+		}
+	}
+	return max(0, want)
+}
+
+// keepsReplicas reports whether a node keeps the replicas that it has.
+func (view *clusterView) keepsReplicas(id raft.NodeID) bool {
+	n, ok := topology.NodeOf(view.state, id)
+	switch {
+	case !ok || n.State == shardmap.NodeRemoved || n.Drain || view.unfit[id]:
+		return false
+	case topology.MaintenancesOf(view.state).Has(id):
+	case n.State == shardmap.NodeDown:
+		return view.tooManyDown || view.observedNode(id).Silent < topology.AllowedSilence(view.state, n)
+	}
+	return true
+}
+
+// planGroupReplicas plans the next step of a group, if it needs one.
+func (p *planner) planGroupReplicas(g topology.Group) {
+	observed, known := p.observedGroup(g.ID)
+	if !known || observed.Joint || observed.Epoch != g.Epoch || p.pending[g.ID] || !g.Born {
+		return
+	}
+	if node, isExpected := p.expectedToLeave[g.ID]; isExpected {
+		// The following steps decide anew which replica leaves.
+		p.undoRelease(g.ID, node)
+	}
+	voters, learners := splitMembers(observed.Members)
+	kept := slices.DeleteFunc(slices.Clone(voters), func(m topology.ObservedMember) bool { return !p.keepsVoter(observed, m) })
+	usable := slices.DeleteFunc(slices.Clone(learners), func(m topology.ObservedMember) bool { return !p.staysLearner(g, m) })
+	size := p.wantedSize(g, voters)
+	if len(voters) == 0 || size == 0 {
+		// No healthy voter is left, so an operator must recover the group.
+		return
+	}
+	switch missingVoters := size - len(kept); {
+	case p.followPlacement(replicaSet{g, observed, voters, kept, usable, size}):
+	case missingVoters > 0 && len(learners) == 0 && !hasDamage(observed) && p.mayBeRemovedFirst(g, voters, size):
+	case missingVoters > 0:
+		if p.isQueuedRepair(g, voters, kept) {
+			// If the group has more learners than it needs, it keeps those that are ready.
+			slices.SortStableFunc(usable, func(a, b topology.ObservedMember) int { return falseFirst(!p.mayVote(a), !p.mayVote(b)) })
+		}
+		p.planRepair(g, observed, voters, kept, usable[:min(len(usable), missingVoters)], size)
+	case missingVoters < 0 && g.ID != raft.ConfigGroup:
+		p.shrink(g, observed, kept, size, fmt.Sprintf("groups should have %d replicas", size))
+	case len(usable) > 0 && g.ID != raft.ConfigGroup:
+		p.swap(g, observed, kept, usable[0])
+	case len(usable) > 0 && len(kept) == size && p.evensZones(usable[0], kept):
+		p.swapConfig(g, observed, kept, usable[0])
+	case len(kept) < len(voters) || len(learners) > 0:
+		p.repairing = true
+		p.replaceVoters(g, observed, kept, nil, "replicas on drained or lost nodes and unneeded learners leave")
+	case hasDamage(observed): // Balancing waits for the repair.
+	case g.ID == raft.ConfigGroup:
+		p.evenOutConfigZones(g, observed, voters)
+	case !g.Leaving:
+		p.stableGroups = append(p.stableGroups, stableGroup{g, voters, observed.Leader})
+	}
+}
+
+// staysLearner reports whether a learner may yet become a voter. A copy can take hours, so a learner on a silent
+// node is kept until it has stalled.
+func (view *clusterView) staysLearner(g topology.Group, m topology.ObservedMember) bool {
+	switch {
+	case m.Stalled || view.isRepairOverdue(m) || isGone(g, m.Replica):
+		return false
+	case topology.MaintenancesOf(view.state).Has(m.Node):
+		// It could not become a voter for hours, and would keep a repair from using another node.
+		return false
+	case view.isLive(m.Node):
+		return true
+	}
+	// A learner that has caught up is never marked as stalled. It is given up when its node has been silent for
+	// StalledAfter.
+	canStall := !isCaughtUp(m) || view.observedNode(m.Node).Silent < topology.StalledAfter
+	return g.ID != raft.ConfigGroup && view.keepsReplicas(m.Node) && canStall
+}
+
+// mayBeRemovedFirst reports whether a group should not get new replicas yet, because the whole group may soon be
+// removed. That applies only if it lacks replicas because nodes are being drained, not because they are lost.
+func (p *planner) mayBeRemovedFirst(g topology.Group, voters []topology.ObservedMember, size int) bool {
+	isBeingEmptied := g.Leaving && p.losesShards[g.ID]
+	return g.ID != raft.ConfigGroup && !p.hasLostVoter(voters) && len(voters) >= size && (p.regrouping || isBeingEmptied)
+}
+
+// hasLostVoter reports whether one of the voters is on a node that is lost.
+func (view *clusterView) hasLostVoter(voters []topology.ObservedMember) bool {
+	return slices.ContainsFunc(voters, func(m topology.ObservedMember) bool { return !view.keepsReplicas(m.Node) && !view.isDraining(m.Node) })
+}
+
+// isQueuedRepair reports whether the queue copies the replicas of a group, and one of its voters is lost or must be
+// replaced because of damage.
+func (view *clusterView) isQueuedRepair(g topology.Group, voters, kept []topology.ObservedMember) bool {
+	isOverdue := func(m topology.ObservedMember) bool { return view.isRepairOverdue(m) && !slices.Contains(kept, m) }
+	// The queue needs the operations BeginMoves and HoldCopies.
+	return view.state.Has(protocol.Level6) && g.ID != raft.ConfigGroup && (view.hasLostVoter(voters) || slices.ContainsFunc(voters, isOverdue))
+}
+
+// shrink removes a group's surplus voters. It picks voters that are unexpectedly absent first, then damaged ones, then
+// those in the most crowded zone, those that are not pinned, those in maintenance, and those on probation. Among equals it
+// keeps the preferred leader, or the current leader if the preferred one cannot lead, and picks the voters on the fullest nodes.
+func (p *planner) shrink(g topology.Group, observed topology.ObservedGroup, kept []topology.ObservedMember, size int, reason string) {
+	p.repairing = true
+	if p.pendingChanges >= changesMax {
+		return
+	}
+	leader := observed.Leader
+	if _, canLead := p.successor(slices.DeleteFunc(slices.Clone(kept), func(m topology.ObservedMember) bool { return m.Node != g.Preferred })); canLead {
+		leader = g.Preferred
+	}
+	placement := topology.PlacementOf(p.state, g.ID)
+	inMaintenance := topology.MaintenancesOf(p.state).Has
+	isAbsent := func(id raft.NodeID) bool { return !p.isLive(id) && !inMaintenance(id) }
+	for len(kept) > size {
+		outgoing := slices.MaxFunc(kept, func(a, b topology.ObservedMember) int {
+			return cmp.Or(falseFirst(isAbsent(a.Node), isAbsent(b.Node)), falseFirst(a.Damaged, b.Damaged),
+				cmp.Compare(p.crowdingOf(a, kept), p.crowdingOf(b, kept)), falseFirst(!isPinned(placement, a.Node), !isPinned(placement, b.Node)),
+				falseFirst(inMaintenance(a.Node), inMaintenance(b.Node)), falseFirst(!p.isTrusted(a.Node), !p.isTrusted(b.Node)),
+				falseFirst(a.Node != leader, b.Node != leader), p.compareFullness(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
+		})
+		p.release(g.ID, outgoing.Node)
+		kept = withoutMember(kept, outgoing)
+	}
+	p.replaceVoters(g, observed, kept, nil, reason)
+}
+
+// wantedSize returns how many voters a group should have.
+func (view *clusterView) wantedSize(g topology.Group, voters []topology.ObservedMember) int {
+	if g.ID != raft.ConfigGroup {
+		return int(view.state.Policy.Replicas)
+	}
+	candidates := view.trustedCandidates(view.liveCandidates, ConfigReplicasMin)
+	if size := nextConfigSize(len(voters), len(candidates)); size > 0 && !view.weakensZones(len(voters), size) {
+		return size
+	}
+	// The config group shrinks here only if an operator drains or removes nodes, and no other nodes can take their
+	// replicas. (evenOutConfigZones may also shrink it, so that it survives the loss of a zone.) A node that is merely
+	// down may come back with its log.
+	keptVoters, freeNodes := 0, countFreeLater(topology.MaintenancesOf(view.state), view, voters)
+	for _, m := range voters {
+		if n, ok := topology.NodeOf(view.state, m.Node); ok && n.State != shardmap.NodeRemoved && !n.Drain {
+			keptVoters++
+		}
+	}
+	for _, s := range view.liveCandidates {
+		if !slices.ContainsFunc(voters, func(m topology.ObservedMember) bool { return m.Node == s.ID }) {
+			freeNodes++
+		}
+	}
+	if keptVoters+freeNodes >= len(voters) {
+		return len(voters)
+	}
+	size := keptVoters
+	for _, s := range configSizes {
+		if s <= keptVoters+freeNodes {
+			size = max(size, s)
+		}
+	}
+	return size
+}
+
+// planRepair plans the next step for a group that has too few healthy voters. The argument kept holds the healthy
+// voters. The argument usable holds the learners that may become voters, at most as many as the group needs. The group
+// should have size voters.
+func (p *planner) planRepair(g topology.Group, observed topology.ObservedGroup, voters, kept, usable []topology.ObservedMember, size int) {
+	missing := size - len(kept) - len(usable)
+	candidates := p.trustedCandidates(p.candidatesWithRoom(g.ID, observed.Members), missing)
+	// Balancing waits for repairs, but not for those that cannot be done.
+	if g.ID != raft.ConfigGroup && len(usable)+len(candidates) > 0 {
+		p.repairing = true
+	}
+	if missing > 0 && len(candidates) == 0 && p.allReported && len(p.liveCandidates) >= len(observed.Members)+missing-(len(voters)-len(kept)) {
+		p.groupsWithoutRoom = append(p.groupsWithoutRoom, g.ID)
+	}
+	isQueued := p.queue != nil && g.ID != raft.ConfigGroup
+	if missing > 0 && p.pendingChanges < changesMax && !isQueued {
+		// An urgent repair must not wait until the best node is free.
+		if g.ID == raft.ConfigGroup || p.hasLostVoter(voters) {
+			candidates = slices.DeleteFunc(candidates, p.isBusyFor(g.ID))
+		}
+		picked := p.pickIdleCandidates(g.ID, candidates, p.candidatesOf(append(slices.Clone(kept), usable...)), missing)
+		if g.ID == raft.ConfigGroup && len(kept) == len(voters) && len(picked) < missing {
+			// The config group grows by two voters at once, or not at all.
+			return
+		}
+		if len(picked) > 0 {
+			p.addLearners(g, voters, usable, picked, "group %d%s has %d of %d healthy replicas: add learners",
+				g.ID, p.sizeText(g.ID), len(kept), size)
+			return
+		}
+	}
+	if len(usable) == 0 && len(observed.Members) > len(voters) {
+		p.addLearners(g, voters, nil, nil, "the learners of group %d are lost or make no progress: remove them", g.ID)
+		return
+	}
+	// Learners usually become voters together. But they do not wait for a held one, except as below, and a repair waits
+	// for no other learner at all. Those that are not ready stay learners.
+	var later []topology.ObservedMember
+	isRepair := p.isQueuedRepair(g, voters, kept)
+	for _, m := range usable {
+		isHeld := !isCaughtUp(m) && p.state.Holds.HasReplica(raft.ReplicaKey{Group: g.ID, Replica: m.Replica})
+		if isHeld || (isRepair && !p.mayVote(m)) {
+			later = append(later, m)
+			usable = withoutMember(usable, m)
+			missing++
+		}
+	}
+	if len(usable) == 0 || !p.mayVote(usable...) {
+		return
+	}
+	// While there are too few healthy voters, some unhealthy ones stay.
+	unhealthy := slices.DeleteFunc(slices.Clone(voters), func(m topology.ObservedMember) bool { return slices.Contains(kept, m) })
+	slices.SortStableFunc(unhealthy, func(a, b topology.ObservedMember) int {
+		return cmp.Or(cmp.Compare(p.unavailability(a.Node), p.unavailability(b.Node)), falseFirst(a.Damaged, b.Damaged))
+	})
+	staying := slices.Concat(kept, unhealthy[:min(len(unhealthy), max(0, missing))])
+	// A fourth voter can give its zone half of the votes, so it waits for a fifth that is in the queue.
+	grown, expectsMore := slices.Concat(staying, usable), missing > 0 && len(later)+len(candidates) > 0
+	weakensZone := len(grown) > len(voters) && !p.hasWeakZone(voters) && p.hasWeakZone(grown)
+	switch mustWait := isQueued && !isRepair && expectsMore && weakensZone; {
+	case !mustWait:
+		p.replaceVoters(g, observed, slices.Concat(staying, later), usable, "the learners have caught up")
+	case p.state.Holds.CancelsMoreReplicas && len(kept) == len(voters):
+		p.addLearners(g, voters, nil, nil, "an operator has cancelled the further replicas of group %d: remove the learners", g.ID)
+	}
+}
+
+// unavailability ranks a node whose replica is leaving: 0 if the node runs, 1 if it is down, and 2 if it was removed.
+// If some such replicas must stay, those with the lowest rank do.
+func (view *clusterView) unavailability(id raft.NodeID) int {
+	n, _ := topology.NodeOf(view.state, id)
+	switch n.State {
+	case shardmap.NodeDraining, shardmap.NodeUp:
+		return 0
+	case shardmap.NodeDown:
+		return 1
+	}
+	return 2
+}
+
+// addLearners plans a membership with the given voters and learners, plus a new learner on each picked candidate.
+func (p *planner) addLearners(g topology.Group, voters, learners []topology.ObservedMember, picked []CandidateNode, format string, args ...any) {
+	if p.pendingChanges >= changesMax {
+		return
+	}
+	members := append(topology.MembersOf(voters), topology.MembersOf(learners)...)
+	for _, s := range picked {
+		members = append(members, shardmap.Member{Node: s.ID, Learner: true})
+		p.addLearner(g.ID, s.ID)
+	}
+	p.pendingChanges++
+	p.add(topology.ChangeMembership{Group: g.ID, Epoch: g.Epoch, Members: members}, format, args...)
+}
+
+// replaceVoters gives a group its new voters: those that stay and the promoted learners. A learner among those that
+// stay remains a learner. If the leader does not stay, it transfers leadership first, if possible.
+func (p *planner) replaceVoters(g topology.Group, observed topology.ObservedGroup, staying, promoted []topology.ObservedMember, reason string) {
+	if p.pendingChanges >= changesMax || len(staying)+len(promoted) == 0 {
+		return
+	}
+	if p.risksData(observed, slices.Concat(staying, promoted)) {
+		p.warn("group %d keeps all its replicas for now, because none of those that would remain is known to be whole", g.ID)
+		return
+	}
+	members := topology.MembersOf(staying)
+	for _, m := range topology.MembersOf(promoted) {
+		m.Learner = false
+		members = append(members, m)
+	}
+	if !allowsChange((topology.QuorumCheck{State: p.state, Observed: p.observed}), g, members) {
+		return
+	}
+	stays := func(node raft.NodeID) bool {
+		isOnNode := func(m topology.ObservedMember) bool { return m.Node == node }
+		return slices.ContainsFunc(staying, isOnNode) || slices.ContainsFunc(promoted, isOnNode)
+	}
+	if observed.Leader != 0 && !stays(observed.Leader) && !observed.Hold {
+		if to, ok := p.successor(staying); ok {
+			p.add(topology.TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d leads, but its replica will be removed", observed.Leader)
+			return
+		}
+	}
+	stayingVoters, _ := splitMembers(staying)
+	if voters := append(stayingVoters, promoted...); p.countPresent(g, voters) <= len(voters)/2 {
+		// The new membership would have no majority.
+		return
+	}
+	p.pendingChanges++
+	p.add(topology.ChangeMembership{Group: g.ID, Epoch: g.Epoch, Members: topology.SortedMembers(members)},
+		"%s: the members of group %d become %s", reason, g.ID, topology.MembersText(topology.SortedMembers(members)))
+}
+
+// countPresent counts the voters that have caught up, and so can commit the change at once. A change that its new
+// majority cannot commit cannot be undone.
+//
+// It is not enough that a node counts as alive. A node that has just failed still counts as alive for a while.
+// After the config group has got a new leader, all nodes count as alive at first. A failed node can be recognised by
+// its lag, however, because it lacks the latest entries. In the config group, even a lag of one entry counts, because
+// that entry may be the operation that led to this change.
+func (view *clusterView) countPresent(g topology.Group, voters []topology.ObservedMember) (present int) {
+	lagMax := int64(LearnerLagMax)
+	if g.ID == raft.ConfigGroup {
+		lagMax = 0
+	}
+	for _, m := range voters {
+		if view.observedNode(m.Node).Alive && m.Lag >= 0 && m.Lag <= lagMax {
+			present++
+		}
+	}
+	return present
+}
+
+// successor returns a voter that could lead at once, if possible a fast one that is not on probation.
+func (view *clusterView) successor(voters []topology.ObservedMember) (raft.NodeID, bool) {
+	var candidates []raft.NodeID
+	for _, m := range voters {
+		if !m.Learner && !m.Damaged && m.Lag >= 0 && m.Lag <= transferLagMax && view.isLive(m.Node) && view.observedNode(m.Node).Ready {
+			candidates = append(candidates, m.Node)
+		}
+	}
+	if len(candidates) == 0 {
+		return 0, false
+	}
+	return topology.FastestLeaders(view.state, topology.Group{}, topology.GoodNodesOrAll(candidates, view.isTrusted))[0], true
+}
+
+// candidatesWithRoom returns the nodes that have room for a replica of a group, and are not among its members.
+func (view *clusterView) candidatesWithRoom(id raft.GroupID, members []topology.ObservedMember) []CandidateNode {
+	return slices.DeleteFunc(slices.Clone(view.liveCandidates), func(s CandidateNode) bool {
+		return !view.hasRoom(s.ID, id) || slices.ContainsFunc(members, func(m topology.ObservedMember) bool { return m.Node == s.ID })
+	})
+}
+
+// pickIdleCandidates is like pickCandidates, for replicas that must be copied. If the best nodes are busy with other
+// copies, it picks fewer, because a replica on a worse node would have to move again.
+func (view *clusterView) pickIdleCandidates(group raft.GroupID, candidates, occupied []CandidateNode, n int) []CandidateNode {
+	isBusy := view.isBusyFor(group)
+	return slices.DeleteFunc(view.pickTargets(candidates, occupied, n, isBusy), isBusy)
+}
+
+// pickTargets picks the n best nodes for new replicas. Among equally good nodes it prefers those that are not busy.
+func (view *clusterView) pickTargets(candidates, occupied []CandidateNode, n int, isBusy func(CandidateNode) bool) []CandidateNode {
+	return view.zoning.pickCandidates(candidates, occupied, n, func(a, b CandidateNode, _ []CandidateNode) int {
+		if order := view.compareFullnessWithReplica(a, b); order != 0 {
+			return order
+		}
+		return falseFirst(isBusy(a), isBusy(b))
+	})
+}
+
+// isBusyFor returns a function that reports whether a node receives too many replicas to get one of the group. The
+// config group waits for no other copy.
+func (view *clusterView) isBusyFor(group raft.GroupID) func(CandidateNode) bool {
+	neverWaits := group == raft.ConfigGroup
+	return func(s CandidateNode) bool { return !neverWaits && view.nodeUse(s.ID).incomingReplicas >= incomingMax }
+}
+
+// mayVote reports whether all these learners can become voters now.
+func (view *clusterView) mayVote(learners ...topology.ObservedMember) bool {
+	return !slices.ContainsFunc(learners, func(m topology.ObservedMember) bool { return !isCaughtUp(m) || m.Damaged || !view.isLive(m.Node) })
+}
+
+func isCaughtUp(m topology.ObservedMember) bool { return m.Lag >= 0 && m.Lag <= LearnerLagMax }

@@ -1,0 +1,103 @@
+package planner
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// This file gives each shard its own group if a cluster is large for its number of shards. Otherwise each group would
+// have only two or three shards, and the groups could not be made equally large. Design decision 37 in docs/decisions
+// has the reasons.
+
+// outgrowsShards reports whether the number of groups that the cluster needs exceeds half the number of shards.
+func (d demand) outgrowsShards() bool { return 2*d.neededGroups() > float64(d.shards) }
+
+// needsGroupPerShard reports whether each shard should have its own group. The argument current is the number of groups
+// now.
+func (view *clusterView) needsGroupPerShard(d demand, current int) bool {
+	switch {
+	case !view.state.Has(protocol.Level5) || d.shards > topology.GroupsMax/2:
+		// Below level 5, a leader of release 0.4.0 may take over, and would merge the groups again.
+		return false
+	case d.outgrowsShards():
+		return true
+	case 4*current <= 3*d.shards:
+		// The shards do not have their own groups yet. The test is for three quarters of the shards rather than all,
+		// because a few new groups may have been lost before they had a leader.
+		return false
+	}
+	// The shards have their own groups already. Merging the groups would move most shards again, so it must not happen
+	// merely because nodes are down or have not reported their sizes, or because of an upgrade.
+	anySizeKnown := slices.ContainsFunc(view.observed.Groups, func(g topology.ObservedGroup) bool { return g.Size.Known })
+	return shardsPerGroup*d.belowLevel6().neededGroups() > float64(d.shards) || d.downNodes > 0 || !anySizeKnown
+}
+
+// separateShards adds groups until there is one for each shard, and reports whether it has planned that. It waits for
+// nodes that restart, and until the result fits on the disks. Each move still starts only when there is room for its
+// shard.
+func (p *planner) separateShards(d demand) bool {
+	if len(p.restarting) > 0 {
+		return false
+	}
+	meanRoom := int64(0)
+	for _, s := range p.liveCandidates {
+		meanRoom += p.nodeUse(s.ID).roomAfterMoves() / int64(len(p.liveCandidates))
+	}
+	// This check saves a full cluster from computing the placement in every plan.
+	if meanRoom >= p.sizes.usualBytes {
+		if b := p.placeGroupPerShard(); !slices.ContainsFunc(b.Add, p.overfills) {
+			p.add(b, "%v need a group for each shard: %d are added, and get %s", d, len(b.Add), p.shardsText(b.Shards))
+			return true
+		}
+		p.layout = layoutOf(p.state, p.observed)
+	}
+	p.advise("%v need a group for each shard, but the disks are too full for the moves: add nodes, enlarge disks or delete data", d)
+	return false
+}
+
+// overfills reports whether a node of a new group would lack room for another shard when all moves have ended.
+func (view *clusterView) overfills(g topology.NewGroup) bool {
+	return slices.ContainsFunc(g.Nodes, func(id raft.NodeID) bool { return view.nodeUse(id).roomAfterMoves() < view.sizes.usualBytes })
+}
+
+// placeGroupPerShard places the new groups, and counts their shards in the layout. Each existing group keeps its pinned
+// shards, or, if it has none, the shard that would cost most to move.
+func (view *clusterView) placeGroupPerShard() topology.Rebalance {
+	d := view.newShardBalancer()
+	b := topology.Rebalance{Config: view.state.Config().Num, Add: view.placeGroups(len(view.state.Shards) - len(d.serving))}
+	shardCounts := make(map[raft.GroupID]int)
+	for _, owner := range view.state.Config().Owners {
+		shardCounts[owner]++
+	}
+	emptyGroups := slices.DeleteFunc(slices.Clone(d.serving), func(group *balancedGroup) bool { return shardCounts[group.id] > 0 })
+	for i, g := range b.Add {
+		emptyGroups = append(emptyGroups, &balancedGroup{id: view.state.LastGroup + 1 + raft.GroupID(i), nodes: g.Nodes})
+	}
+	for _, group := range d.serving {
+		isPresent := func(shard shardmap.ShardID) bool { return view.state.Shards[shard].Group == group.id }
+		slices.SortStableFunc(group.shards, func(a, b shardmap.ShardID) int { return falseFirst(isPresent(a), isPresent(b)) })
+		for range min(len(group.shards), shardCounts[group.id]-1) {
+			b.Shards = append(b.Shards, d.move(group, emptyGroups[len(b.Shards)], 0))
+		}
+	}
+	slices.SortFunc(b.Shards, func(a, b topology.Reassigned) int { return cmp.Compare(a.Shard, b.Shard) })
+	return b
+}
+
+// keepLastShards applies if each shard has its own group. It then stops the shardBalancer from taking a group's only
+// shard. The shardBalancer redistributes shards among groups.
+func (view *clusterView) keepLastShards(d *shardBalancer) {
+	if len(d.serving) < len(view.state.Shards) {
+		return
+	}
+	for _, group := range d.serving {
+		if view.groupUse(group.id).shardCount == 1 {
+			group.shards = nil
+		}
+	}
+}

@@ -1,0 +1,82 @@
+package planner
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// This file has the planner's rules for slow and distant nodes. Both keep their replicas. A distant node stops being a
+// preferred leader. A slow one stays preferred and gets stand-ins, like a node that restarts, so that no shard moves
+// because of it.
+
+// copyForbidsTransfer reports whether a group keeps its leader for the copy of a replica. A transfer makes the copy begin
+// again, because only the current leader keeps the log entries that it will need.
+//
+// A slow leader delays every request, so it hands over anyway, but not to a node that was found slow during the same
+// copy. The copy itself may make each leader slow in turn, and would then never end.
+func copyForbidsTransfer(s *topology.State, observed topology.ObservedGroup, to raft.NodeID) bool {
+	target, _ := topology.Find(topology.SpeedsOf(s), to)
+	return slices.ContainsFunc(observed.Members, func(m topology.ObservedMember) bool {
+		isBeingCopied := m.Learner && !isCaughtUp(m) && !m.Stalled
+		return isBeingCopied && (!topology.IsSlow(s, observed.Leader) || slices.Contains(target.SlowDuring, topology.LearnerID{Group: observed.ID, Replica: m.Replica}))
+	})
+}
+
+// CampaignsLast reports whether a node should let other nodes win elections.
+func CampaignsLast(s *topology.State, id raft.NodeID) bool {
+	return topology.SpeedAsLeader(s, id) != topology.Fast || topology.MaintenancesOf(s).Has(id)
+}
+
+// seemsSlow reports whether a node is slow, or will be called so if its round trips stay as they are.
+func (view *clusterView) seemsSlow(id raft.NodeID) bool {
+	return topology.IsSlow(view.state, id) || slices.Contains(topology.SeemSlow(view.observed), id)
+}
+
+// fasterLeader returns a faster node that can take over a group now. It serves the config group, for which the planner
+// chooses no preferred leader, and the groups of a slow node whose stand-ins cannot lead yet.
+func (view *clusterView) fasterLeader(g topology.Group, observed topology.ObservedGroup) (raft.NodeID, bool) {
+	speed := topology.SpeedInGroup(view.state, g, observed.Leader)
+	if speed == topology.Fast || (speed == topology.Distant && g.ID != raft.ConfigGroup) {
+		return 0, false
+	}
+	isUnfit := func(m topology.ObservedMember) bool { return !view.shouldTransfer(g, observed, m.Node) }
+	to, ok := view.successor(slices.DeleteFunc(slices.Clone(observed.Members), isUnfit))
+	return to, ok && topology.SpeedAsLeader(view.state, to) < speed
+}
+
+// warnOfSlowNodes lists the slow nodes for the status.
+func (p *planner) warnOfSlowNodes() {
+	for _, r := range topology.SpeedsOf(p.state) {
+		if n, _ := topology.NodeOf(p.state, r.Verdict.Node); r.Verdict.Speed == topology.Slow && n.State != shardmap.NodeDown {
+			p.notes.SlowNodes = append(p.notes.SlowNodes, NodeWarning{n.ID, fmt.Sprintf("node %d (%s) is slow: %s; other nodes lead its groups until it has been well for %v",
+				n.ID, n.Name, topology.SpeedFigures(r.Verdict), calmTimeOf(r))})
+		}
+	}
+}
+
+// addSpeed adds the verdict on a node, and its present figures.
+func (x *Explanation) addSpeed(p *planner, id raft.NodeID) {
+	r, _ := topology.Find(topology.SpeedsOf(p.state), id)
+	since := topology.TimeText(r.Since / 1000 * 1000)
+	switch {
+	case r.Verdict.Speed == topology.Slow:
+		x.addFact("it was found slow at %s: %s", since, topology.SpeedFigures(r.Verdict))
+		x.addFact("until it has been well for %v, it leads groups only if no other node can", calmTimeOf(r))
+	case p.seemsSlow(id):
+		x.addFact("it seems slow; if that lasts for %v, other nodes take over its groups", verdictAfter)
+	case r.Verdict.Speed == topology.Distant:
+		x.addFact("it was found distant at %s: %s", since, topology.SpeedFigures(r.Verdict))
+		x.addFact("a distant node leads groups only if it is in the leader-zone, if an operator chooses it, or if no nearer node can")
+	}
+	st := topology.StandingsOf(p.observed)[id]
+	if st == nil || len(st.Rivals) == 0 {
+		return
+	}
+	best := slices.MinFunc(st.Rivals, compareReaches)
+	x.addFact("it now reaches a majority in %v to %v, and usually in %v; the fastest other voter is node %d, with %v to %v",
+		topology.RoundTime(st.Own.Base), topology.RoundTime(st.Own.Peak), topology.RoundTime(st.Own.Usual), best.Node, topology.RoundTime(best.Base), topology.RoundTime(best.Peak))
+}
