@@ -37,7 +37,8 @@
 // hash slots together. No step reacts to the small differences that a later step causes, so planning converges.
 //
 // A release may plan differently from earlier ones, if it proposes only operations that the cluster's feature level
-// knows. So each check of a level in the planner says what needs that level.
+// knows. An operation also waits for a level if a leader of an earlier release would undo it by moving data. Each check
+// of a level in the planner says what needs that level.
 //
 // # Where to add things
 //

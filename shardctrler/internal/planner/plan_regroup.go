@@ -81,7 +81,7 @@ func (view *clusterView) liveCores() (counted, all float64) {
 		second = max(second, min(largest, cores))
 		largest = max(largest, cores)
 	}
-	// Below level 5, a leader of release 0.4.0 may take over, and would add the removed groups again.
+	// The Rebalance that removes groups for this reason needs level 5. A leader of release 0.4.0 would add them again.
 	if !view.state.Has(protocol.Level5) || len(view.liveCandidates) < 2 {
 		return all, all
 	}

@@ -73,7 +73,7 @@ func TestTheNumberOfGroups(t *testing.T) {
 	}{
 		{"a new small cluster", demand{nodes: 3, cores: 6}, 4, 4},
 		{"a new cluster with many cores", demand{nodes: 3, cores: 96}, 4, 12},
-		{"the same before the upgrade", demand{nodes: 3, cores: 96, isBelowLevel6: true}, 4, 48},
+		{"the same as releases up to 0.5.0 count", demand{nodes: 3, cores: 96, isBelowLevel6: true}, 4, 48},
 		{"the same after the upgrade", demand{nodes: 3, cores: 96}, 48, 48},
 		{"twelve nodes of eight cores", demand{nodes: 12, cores: 96}, 4, 24},
 		{"a node joins an upgraded cluster", demand{nodes: 13, cores: 104}, 48, 48},

@@ -22,7 +22,7 @@ func (d demand) outgrowsShards() bool { return 2*d.neededGroups() > float64(d.sh
 func (view *clusterView) needsGroupPerShard(d demand, current int) bool {
 	switch {
 	case !view.state.Has(protocol.Level5) || d.shards > topology.GroupsMax/2:
-		// Below level 5, a leader of release 0.4.0 may take over, and would merge the groups again.
+		// The Rebalance that separates the shards needs level 5. A leader of release 0.4.0 would move most of them again.
 		return false
 	case d.outgrowsShards():
 		return true

@@ -54,7 +54,7 @@
 //   - Applying the same log gives the same records on every replica, byte for byte.
 //     Nodes of neighbouring releases share one config group, so any change to the stored
 //     result of an entry needs a new feature level, even a change to the text of an
-//     event: see levels.go. TestRecordsOfARelease checks this.
+//     event: see levels.go. The tests in released_test.go check this.
 //   - If applying an entry needs one of the planner's rules, it has a frozen copy: see order_zones.go.
 //   - A published State is never modified.
 //   - An operation has an ID in the log before anything is sent. IDs only grow. An operation names the membership
