@@ -10,9 +10,14 @@ func historyMutants() []*mutant {
 	checkAtFollowers := killer{pkg: "./cmd/flotilla", test: "TestCheckCoversFollowers", wantOutput: notLinearizable}
 	return []*mutant{
 		{
-			name:    "history-follower-reads-without-a-read-index",
-			breaks:  "a follower serves a read only after its leader has confirmed a read index",
-			changes: in("raft/multiraft/reads.go", "if wrongReads {", "if r.core.Role() != raft.Leader {"),
+			// Lease marks the votes on a move, which stay correct. Otherwise a move hangs before the history is checked.
+			name:   "history-follower-reads-without-a-read-index",
+			breaks: "a follower serves a read only after its leader has confirmed a read index",
+			changes: slices.Concat(
+				in("raft/multiraft/reads.go", "if wrongReads {",
+					"if r.core.Role() != raft.Leader && !slices.ContainsFunc(reads, func(rd read) bool { return rd.opt.Lease }) {"),
+				in("shardkv/move_vote.go", "ReadOptions{Follower: true}", "ReadOptions{Follower: true, Lease: true}"),
+			),
 			killers: []killer{histories, checkAtRedisPorts, checkAtFollowers},
 		},
 		{
