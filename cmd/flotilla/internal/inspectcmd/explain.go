@@ -25,8 +25,8 @@ what is in progress, and the reasons for and against each alternative. A node
 can be given by id or name.
 
 For a decision, show its inputs, the outcome of each operation, and whether the
-planner would decide the same again. "flotilla events" shows the numbers of
-decisions.`,
+planner would decide the same again. A later release than the one that made the
+decision may plan differently. "flotilla events" shows the numbers of decisions.`,
 		Example: `  flotilla explain shard 7
   flotilla explain node n2
   flotilla explain decision 12
