@@ -56,8 +56,15 @@ func observedImports(s *topology.State, reports []*flotillav1.NodeReport) (impor
 // A new leader usually gives each node the benefit of the doubt, because the whole cluster may have just started. A node
 // that is down stays down, however, and if its replicas are being replaced, its silence continues from the record.
 // Otherwise the repairs would turn into balancing, which a pause or any other copy could hold up.
+//
+// The long wait after a large outage continues too, or elections could put the repair off for ever. But the new leader
+// waits at least for the time replace-after, so a wrong clock or a cluster that was switched off cannot skip all of it.
 func assumedLastHeard(s *topology.State, n topology.Node, now time.Time) time.Time {
-	if n.State != shardmap.NodeDown || !s.Has(protocol.Level6) {
+	if n.State != shardmap.NodeDown {
+		return now
+	}
+	isOutage := topology.TooManyDown(s)
+	if !isOutage && !s.Has(protocol.Level6) {
 		return now
 	}
 	isBeingReplaced := slices.ContainsFunc(s.Groups, func(g topology.Group) bool {
@@ -69,6 +76,10 @@ func assumedLastHeard(s *topology.State, n topology.Node, now time.Time) time.Ti
 		// Both times come from the log, so the clock of this node does not matter. The node was marked as down up to a
 		// turn late.
 		silence += turnEvery + time.Duration(max(0, s.Time-n.Since))*time.Millisecond
+	}
+	if isOutage {
+		recorded := topology.DownAfter + now.Sub(time.UnixMilli(n.Since))
+		silence = max(silence, min(recorded, topology.OutageWait(s.Policy)-topology.ReplaceAfter(s.Policy)))
 	}
 	return now.Add(-silence)
 }

@@ -68,7 +68,8 @@ func (r replicaSet) blockerOf(view *clusterView, pin topology.ReplicaPin) blocke
 	case !view.hasRoom(pin.Node, r.group.ID):
 		return blocker{wait: WaitsForDisk, node: pin.Node}
 	}
-	return blocker{}
+	// The order's learner replaces all others.
+	return view.limitOfMembers(r.group, len(r.voters), 0)
 }
 
 func (r replicaSet) keptWithout(node raft.NodeID) []topology.ObservedMember {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -48,6 +49,7 @@ func (p *planner) planReplicas() {
 		p.warn("groups %s lack replicas, because a disk would be more than %.0f %% full: add nodes, enlarge disks or delete data",
 			topology.IDsText(p.groupsWithoutRoom), 100*fillMax)
 	}
+	p.warnOfFullGroups()
 }
 
 // balanceReplicas evens out the zones and the disks.
@@ -102,9 +104,17 @@ func (view *clusterView) keepsReplicas(id raft.NodeID) bool {
 		return false
 	case topology.MaintenancesOf(view.state).Has(id):
 	case n.State == shardmap.NodeDown:
-		return view.tooManyDown || view.observedNode(id).Silent < topology.AllowedSilence(view.state, n)
+		return view.observedNode(id).Silent < view.allowedSilence(n)
 	}
 	return true
+}
+
+// allowedSilence returns how long a node that is down may be silent before its replicas are replaced.
+func (view *clusterView) allowedSilence(n topology.Node) time.Duration {
+	if view.tooManyDown {
+		return topology.OutageWait(view.state.Policy)
+	}
+	return topology.AllowedSilence(view.state, n)
 }
 
 // planGroupReplicas plans the next step of a group, if it needs one.
@@ -125,8 +135,16 @@ func (p *planner) planGroupReplicas(g topology.Group) {
 		// No healthy voter is left, so an operator must recover the group.
 		return
 	}
+	set := replicaSet{g, observed, voters, kept, usable, size}
+	if set.isKeptFromChange(&p.clusterView) {
+		p.fullGroups = append(p.fullGroups, g.ID)
+		return
+	}
 	switch missingVoters := size - len(kept); {
-	case p.followPlacement(replicaSet{g, observed, voters, kept, usable, size}):
+	case p.followPlacement(set):
+	case missingVoters > 0 && p.learnersThatFit(len(voters)) == 0:
+		p.repairing = true
+		p.replaceVoters(g, observed, p.stayingVoters(voters, kept, missingVoters), nil, "the group needs room for a learner")
 	case missingVoters > 0 && len(learners) == 0 && !hasDamage(observed) && p.mayBeRemovedFirst(g, voters, size):
 	case missingVoters > 0:
 		if p.isQueuedRepair(g, voters, kept) {
@@ -146,7 +164,7 @@ func (p *planner) planGroupReplicas(g topology.Group) {
 	case hasDamage(observed): // Balancing waits for the repair.
 	case g.ID == raft.ConfigGroup:
 		p.evenOutConfigZones(g, observed, voters)
-	case !g.Leaving:
+	case !g.Leaving && p.learnersThatFit(len(voters)) > 0:
 		p.stableGroups = append(p.stableGroups, stableGroup{g, voters, observed.Leader})
 	}
 }
@@ -257,7 +275,9 @@ func (view *clusterView) wantedSize(g topology.Group, voters []topology.Observed
 // should have size voters.
 func (p *planner) planRepair(g topology.Group, observed topology.ObservedGroup, voters, kept, usable []topology.ObservedMember, size int) {
 	missing := size - len(kept) - len(usable)
-	candidates := p.trustedCandidates(p.candidatesWithRoom(g.ID, observed.Members), missing)
+	// The other missing replicas follow in later rounds.
+	addable := min(missing, p.learnersThatFit(len(voters)+len(usable)))
+	candidates := p.trustedCandidates(p.candidatesWithRoom(g.ID, observed.Members), addable)
 	// Balancing waits for repairs, but not for those that cannot be done.
 	if g.ID != raft.ConfigGroup && len(usable)+len(candidates) > 0 {
 		p.repairing = true
@@ -266,13 +286,13 @@ func (p *planner) planRepair(g topology.Group, observed topology.ObservedGroup, 
 		p.groupsWithoutRoom = append(p.groupsWithoutRoom, g.ID)
 	}
 	isQueued := p.queue != nil && g.ID != raft.ConfigGroup
-	if missing > 0 && p.pendingChanges < changesMax && !isQueued {
+	if addable > 0 && p.pendingChanges < changesMax && !isQueued {
 		// An urgent repair must not wait until the best node is free.
 		if g.ID == raft.ConfigGroup || p.hasLostVoter(voters) {
 			candidates = slices.DeleteFunc(candidates, p.isBusyFor(g.ID))
 		}
-		picked := p.pickIdleCandidates(g.ID, candidates, p.candidatesOf(append(slices.Clone(kept), usable...)), missing)
-		if g.ID == raft.ConfigGroup && len(kept) == len(voters) && len(picked) < missing {
+		picked := p.pickIdleCandidates(g.ID, candidates, p.candidatesOf(append(slices.Clone(kept), usable...)), addable)
+		if g.ID == raft.ConfigGroup && len(kept) == len(voters) && len(picked) < addable {
 			// The config group grows by two voters at once, or not at all.
 			return
 		}
@@ -301,14 +321,9 @@ func (p *planner) planRepair(g topology.Group, observed topology.ObservedGroup, 
 	if len(usable) == 0 || !p.mayVote(usable...) {
 		return
 	}
-	// While there are too few healthy voters, some unhealthy ones stay.
-	unhealthy := slices.DeleteFunc(slices.Clone(voters), func(m topology.ObservedMember) bool { return slices.Contains(kept, m) })
-	slices.SortStableFunc(unhealthy, func(a, b topology.ObservedMember) int {
-		return cmp.Or(cmp.Compare(p.unavailability(a.Node), p.unavailability(b.Node)), falseFirst(a.Damaged, b.Damaged))
-	})
-	staying := slices.Concat(kept, unhealthy[:min(len(unhealthy), max(0, missing))])
+	staying := p.stayingVoters(voters, kept, missing)
 	// A fourth voter can give its zone half of the votes, so it waits for a fifth that is in the queue.
-	grown, expectsMore := slices.Concat(staying, usable), missing > 0 && len(later)+len(candidates) > 0
+	grown, expectsMore := slices.Concat(staying, usable), len(later) > 0 || (addable > 0 && len(candidates) > 0)
 	weakensZone := len(grown) > len(voters) && !p.hasWeakZone(voters) && p.hasWeakZone(grown)
 	switch mustWait := isQueued && !isRepair && expectsMore && weakensZone; {
 	case !mustWait:
@@ -316,6 +331,15 @@ func (p *planner) planRepair(g topology.Group, observed topology.ObservedGroup, 
 	case p.state.Holds.CancelsMoreReplicas && len(kept) == len(voters):
 		p.addLearners(g, voters, nil, nil, "an operator has cancelled the further replicas of group %d: remove the learners", g.ID)
 	}
+}
+
+// stayingVoters returns the healthy voters, and as many of the others as there are missing.
+func (view *clusterView) stayingVoters(voters, kept []topology.ObservedMember, missing int) []topology.ObservedMember {
+	unhealthy := slices.DeleteFunc(slices.Clone(voters), func(m topology.ObservedMember) bool { return slices.Contains(kept, m) })
+	slices.SortStableFunc(unhealthy, func(a, b topology.ObservedMember) int {
+		return cmp.Or(cmp.Compare(view.unavailability(a.Node), view.unavailability(b.Node)), falseFirst(a.Damaged, b.Damaged))
+	})
+	return slices.Concat(kept, unhealthy[:min(len(unhealthy), max(0, missing))])
 }
 
 // unavailability ranks a node whose replica is leaving: 0 if the node runs, 1 if it is down, and 2 if it was removed.

@@ -523,26 +523,6 @@ func TestAGroupKeepsItsLeaderDuringACopy(t *testing.T) {
 	}
 }
 
-// TestNineReplicasLeaveNoRoom checks that the warning of flotilla init about nine replicas is true, and that its
-// advice works. A group of nine has no room for a learner, so a drain completes only with fewer replicas.
-func TestNineReplicasLeaveNoRoom(t *testing.T) {
-	f := newFleet(t, topology.Init{Shards: 16, Replicas: topology.ReplicasMax, Groups: 1}, gb, machines(10, "a", 2 /* cores */, 100*gb))
-	g := f.state.Groups[1]
-	drained := g.Members[len(g.Members)-1].Node
-	f.mustOrder(topology.DrainNode{Node: drained})
-	planned, _ := PlanWithNotes(f.state, f.plannerInput())
-	_, answers := topology.Apply(f.state, f.index+1, 0, []topology.Command{topology.Commit{Operations: planned}})
-	if refused := fmt.Sprint(answers[0].(topology.Committed).Refused); !strings.Contains(refused, "10 members") {
-		t.Fatalf("the plan %v gets the refusals %s, want one because of 10 members", planned, refused)
-	}
-	f.mustOrder(topology.Set{Name: topology.SettingReplicas, Number: 7})
-	f.settle()
-	members := f.state.Groups[1].Members
-	if len(members) != 7 || slices.ContainsFunc(members, func(m shardmap.Member) bool { return m.Node == drained }) {
-		t.Errorf("node %d is drained, and the members are %s", drained, topology.MembersText(members))
-	}
-}
-
 func TestADemandNamesOnlyCoresThatMayMatter(t *testing.T) {
 	for want, d := range map[string]demand{
 		"6 nodes with 1.0 KiB of data":              {nodes: 6, cores: 6, bytes: 1 << 10},

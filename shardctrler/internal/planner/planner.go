@@ -25,7 +25,7 @@ type clusterView struct {
 	// allReported is true if all live nodes have reported their disks and cores, or if the feature level has no such
 	// reports.
 	allReported bool
-	// tooManyDown is true if more than a third of the nodes are down, so that no replica is replaced.
+	// tooManyDown is true if more than a third of the nodes are down, so that their replicas are replaced late.
 	tooManyDown bool
 	zoning      zoning
 	// restarting has the nodes with data that are in maintenance, or silent but may return soon.
@@ -64,6 +64,8 @@ type stepResults struct {
 	stableGroups []stableGroup
 	// groupsWithoutRoom has the groups that lack a replica because no disk has room.
 	groupsWithoutRoom []raft.GroupID
+	// fullGroups has the groups that should replace a replica, but have no room for a learner.
+	fullGroups []raft.GroupID
 	// standIns has the nodes that should lead groups while their preferred leaders restart or are slow.
 	standIns map[raft.GroupID]raft.NodeID
 }

@@ -132,6 +132,8 @@ const (
 	WaitsForRecovery
 	// WaitsForStalledMove means that another move of WaitGroup makes no progress.
 	WaitsForStalledMove
+	// WaitsForUpgrade means that WaitGroup has as many voters as the feature level allows members.
+	WaitsForUpgrade
 )
 
 // IsByOperator reports whether a pause or a cancellation is the reason.
@@ -181,6 +183,8 @@ func WaitOf(c Copy) phrase.Text {
 		return phrase.New("the recovery or repair of group %d", c.WaitGroup)
 	case WaitsForStalledMove:
 		return phrase.New("another move of group %d, which makes no progress", c.WaitGroup)
+	case WaitsForUpgrade:
+		return phrase.New("feature level 8, which lets group %d have a tenth member", c.WaitGroup)
 	}
 	return phrase.New("")
 }

@@ -25,6 +25,8 @@ type queuedGroup struct {
 	kept []topology.ObservedMember
 	// learners holds the learners that stay, and those that this plan adds. The latter have no replica ID.
 	learners []topology.ObservedMember
+	// learnerBlocker is what one of the learners waits for, if that may last. The next round of copies waits for it too.
+	learnerBlocker blocker
 	// mayChange is true if the group's leader has reported these members, and no other operation is pending.
 	mayChange bool
 	// reason says why the learners change. It is empty if they do not.
@@ -209,9 +211,11 @@ func (q *replicaQueue) admit(c *Copy) {
 	case !c.Started:
 		q.place(g, c)
 	case !q.observedNode(c.Node).Alive:
-		c.waitFor(blocker{wait: WaitsForNode, node: c.Node})
+		g.learnerBlocker = blocker{wait: WaitsForNode, node: c.Node}
+		c.waitFor(g.learnerBlocker)
 	case q.isFull(c.Node):
-		c.waitFor(blocker{wait: WaitsForDisk, node: c.Node})
+		g.learnerBlocker = blocker{wait: WaitsForDisk, node: c.Node}
+		c.waitFor(g.learnerBlocker)
 	case !c.CatchingUp:
 		c.waitFor(q.limitFor(c, c.Node))
 	}
@@ -265,7 +269,11 @@ func (q *replicaQueue) takeSlots(c *Copy) {
 
 // place gives a group a learner for the copy c, or notes why that waits.
 func (q *replicaQueue) place(g *queuedGroup, c *Copy) {
-	if c.waitFor(q.limitAtSender(c)); c.Wait != Runs {
+	limit := q.limitOfMembers(g.Group, len(g.voters), len(g.learners))
+	if limit.wait == WaitsForChange {
+		limit = cmp.Or(g.learnerBlocker, limit)
+	}
+	if c.waitFor(cmp.Or(limit, q.limitAtSender(c))); c.Wait != Runs {
 		return
 	}
 	to := c.Node

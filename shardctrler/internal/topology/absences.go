@@ -11,6 +11,12 @@ import (
 // DownAfter is how long a node must be silent to count as down.
 const DownAfter = 5 * time.Second
 
+// OutageWait returns how long a node may be silent before its replicas are replaced, while [TooManyDown] is true.
+func OutageWait(p Policy) time.Duration { return outageWaitFactor * ReplaceAfter(p) }
+
+// outageWaitFactor makes that an hour by default. A shared cause often ends sooner, and the repair may copy all data.
+const outageWaitFactor = 12
+
 // Absence describes a node that is down.
 type Absence struct {
 	Node raft.NodeID
@@ -51,7 +57,7 @@ func HasMember(g Group, id raft.NodeID) bool {
 }
 
 // TooManyDown reports whether more than a third of the nodes, and at least two, are down. They then probably share a
-// cause, such as the network, so nothing is replaced. An operator can remove nodes that are permanently lost.
+// cause, such as the network, so they are replaced only after [OutageWait], or when an operator removes them.
 //
 // A node that is down and holds no data is left out of the count. Its replicas have already been replaced, and such old
 // failures must not add up to the limit. A replica of the config group is not counted as data, because it stays until

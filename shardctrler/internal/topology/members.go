@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -136,11 +137,20 @@ func (d *draft) unassign(c ChangeMembership) {
 	d.putGroup(g)
 }
 
+// MembersMax limits the voters and learners of a group. From feature level 8 on, the largest group has room for the
+// learner that replaces one of its replicas.
+func MembersMax(s *State) int {
+	if s.Has(protocol.Level8) {
+		return ReplicasMax + 1
+	}
+	return ReplicasMax
+}
+
 // checkMembers refuses a membership that has an unknown replica or node, two replicas on one node, a new replica that
 // is not a learner, or no voter. It also refuses one that relies on nodes in maintenance.
 func (d *draft) checkMembers(g Group, members []shardmap.Member) error {
-	if len(members) > ReplicasMax {
-		return Invalidf("%d members of group %d: at most %d", len(members), g.ID, ReplicasMax)
+	if limit := MembersMax(&d.State); len(members) > limit {
+		return Invalidf("%d members of group %d: at most %d", len(members), g.ID, limit)
 	}
 	voters := 0
 	for i, m := range members {

@@ -27,7 +27,7 @@ const (
 	// operationsMax limits the pending operations. The planner continues when some have ended.
 	operationsMax = 8_192
 	GroupsMax     = 65_536
-	// ReplicasMax limits the replicas of one group.
+	// ReplicasMax limits the replicas that a group should have. See also MembersMax.
 	ReplicasMax = 9
 	// textMax limits the bytes of a name, zone, address or version.
 	textMax = limits.AddressBytesMax
