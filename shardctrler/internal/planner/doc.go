@@ -10,6 +10,8 @@
 //	Foresee     what a change would cause
 //	Explain...  why something is where it is
 //	Replay      whether a stored decision would be made again
+//	UnmetGoals  what is left to do, judged without the planner's rules
+//	StallWatch  which of those goals make no progress; it remembers earlier observations
 //
 // Applying a log entry never runs this package, so it is free to improve. What it calls in package topology is mostly
 // frozen. If a rule there does not suit a plan, write another rule here.

@@ -1,0 +1,168 @@
+package planner
+
+import (
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// stallReview finds out why goals are idle. It believes the queue that a copy waits for its turn only while the copies
+// before it advance.
+type stallReview struct {
+	StallInput
+	watch *StallWatch
+	view  *clusterView
+	// copies has the queue by goal. It omits learners that have caught up, because these wait for the others.
+	copies map[GoalKey][]Copy
+	// nodeAdvancedAt records when a group of each node last advanced. Node 0 stands for the whole cluster.
+	nodeAdvancedAt map[raft.NodeID]time.Time
+}
+
+func newStallReview(in StallInput, w *StallWatch) *stallReview {
+	r := &stallReview{StallInput: in, watch: w, view: &newPlanner(in.State, in.Observed).clusterView, copies: make(map[GoalKey][]Copy),
+		nodeAdvancedAt: make(map[raft.NodeID]time.Time)}
+	for _, c := range Queue(in.State, in.Observed) {
+		if c.Kind == ShardCopy || !c.Ending {
+			r.copies[GoalOf(c)] = append(r.copies[GoalOf(c)], c)
+		}
+	}
+	for id, at := range w.advancedAt {
+		r.nodeAdvancedAt[0] = latest(r.nodeAdvancedAt[0], at)
+		for _, m := range r.membersOf(id) {
+			r.nodeAdvancedAt[m.Node] = latest(r.nodeAdvancedAt[m.Node], at)
+		}
+	}
+	return r
+}
+
+func latest(a, b time.Time) time.Time { return topology.Choose(a.After(b), a, b) }
+
+func (r *stallReview) membersOf(id raft.GroupID) []shardmap.Member {
+	g, _ := r.State.Group(id)
+	return g.Members
+}
+
+// excusedAt returns the last time at which a goal was held by an operator, or waited for something that advanced. It
+// returns zero if there is none. Goals must come in the order of their kinds.
+func (r *stallReview) excusedAt(goal Goal) (at time.Time) {
+	copies := r.copies[goal.GoalKey]
+	switch {
+	case goal.Kind != GoalShard && r.hasQueuedSnapshot(goal.Group):
+		at = r.watch.snapshotGrewAt
+	case slices.ContainsFunc(copies, func(c Copy) bool { return c.Wait == Runs }):
+	case len(copies) > 0:
+		for _, c := range copies {
+			at = latest(at, r.blockerAdvancedAt(c))
+		}
+	case goal.Kind == GoalReplicas && r.mayWaitForMaintenance(goal.Group):
+		at = r.Now
+	case goal.Kind == GoalRecovery:
+		// A group stays in doubt until its moves have ended.
+		at = r.watch.advancedAt[goal.Group]
+	case r.view.pendingChanges >= changesMax, !r.State.Has(protocol.Level6):
+		// Without the operation BeginMoves, there is no queue that tells what a goal waits for.
+		at = r.nodeAdvancedAt[0]
+	}
+	return at
+}
+
+// blockerAdvancedAt is like excusedAt, for a copy that waits.
+func (r *stallReview) blockerAdvancedAt(c Copy) time.Time {
+	switch c.Wait {
+	case WaitsForResume, WaitsForCancellation, WaitsForMaintenance:
+		return r.Now
+	case WaitsForRepair, WaitsForNodeLimit, WaitsForClusterLimit, WaitsForDisk:
+		// Other copies may free the disk.
+		return r.nodeAdvancedAt[c.WaitNode]
+	case WaitsForGroupLimit, WaitsForRegrouping:
+		return r.watch.advancedAt[c.WaitGroup]
+	case WaitsForChange, WaitsForRecovery:
+		at := r.watch.advancedAt[c.WaitGroup]
+		if c.Kind == ReplicaCopy {
+			return topology.Choose(r.view.pendingChanges >= changesMax, r.nodeAdvancedAt[0], at)
+		}
+		// The goals of the group may wait for their turn themselves.
+		for kind := range GoalShard {
+			if g := r.watch.goals[GoalKey{kind, uint64(c.WaitGroup)}]; g != nil && !g.hasEnded {
+				at = latest(at, r.Now.Add(-g.history.Idle))
+			}
+		}
+		return at
+	}
+	return time.Time{}
+}
+
+func (r *stallReview) hasQueuedSnapshot(id raft.GroupID) bool {
+	return slices.ContainsFunc(r.membersOf(id), func(m shardmap.Member) bool {
+		return r.Snapshots[raft.ReplicaKey{Group: id, Replica: m.Replica}].IsQueued
+	})
+}
+
+// mayWaitForMaintenance reports whether a maintenance can keep a group from changing its voters. The config group also
+// waits for nodes that are not its members.
+func (r *stallReview) mayWaitForMaintenance(id raft.GroupID) bool {
+	g, _ := r.State.Group(id)
+	return slices.ContainsFunc(topology.MaintenancesOf(r.State), func(m topology.Maintenance) bool {
+		return id == raft.ConfigGroup || topology.HasMember(g, m.Node)
+	})
+}
+
+// causeOf returns why a goal has stalled, or an empty text if that is not known.
+func (r *stallReview) causeOf(goal Goal, restarts int) phrase.Text {
+	for _, id := range [...]raft.GroupID{goal.Group, goal.From} {
+		if id != 0 && r.lacksMajority(id) {
+			return phrase.New("most replicas of a group do not respond: bring their nodes back")
+		}
+	}
+	copies := r.copies[goal.GoalKey]
+	waiting := slices.IndexFunc(copies, func(c Copy) bool { return c.Wait != Runs })
+	_, hasLeader := r.view.observedGroup(goal.Group)
+	pending, isPending := r.State.PendingFor(goal.Group)
+	switch refusal := r.Refusals[goal.Group]; {
+	case refusal != "" && goal.Kind != GoalShard:
+		return phrase.New("the config group refuses the planner's operation")
+	case r.view.lacksIntact(goal.Group):
+		return phrase.New("no replica is known to be whole")
+	case restarts > restartsMax:
+		return phrase.New("the copy keeps starting over: see `flotilla events`")
+	case waiting >= 0:
+		return phrase.New("it waits for %s", WaitOf(copies[waiting]))
+	case slices.ContainsFunc(goal.Lost, r.view.keepsReplicas) && r.view.tooManyDown:
+		return phrase.New("the planner holds repairs back, because more than a third of the nodes are down")
+	case slices.ContainsFunc(goal.Lost, r.view.keepsReplicas):
+		return phrase.New("the planner counts replace-after from the last election in the config group")
+	case !hasLeader:
+		return phrase.New("no leader has reported")
+	case isPending:
+		return phrase.New("the operation %s does not end", pending.Body.Kind())
+	case slices.ContainsFunc(copies, func(c Copy) bool { return c.Started }):
+		return phrase.New("the copy has begun, but no data arrives: check the network and the disks")
+	case goal.Kind == GoalReplicas && len(goal.Lost)+len(goal.Drained) > 0 && r.lacksTarget(goal.Group):
+		return phrase.New("it waits for %s", WaitOf(Copy{Wait: WaitsForNode}))
+	case goal.Kind != GoalReplicas && len(r.State.Doubts) > 0:
+		return phrase.New("the shards of the recovered groups are not all accounted for")
+	}
+	return phrase.Text{}
+}
+
+func (r *stallReview) lacksMajority(id raft.GroupID) bool {
+	balance := 0
+	for _, m := range r.membersOf(id) {
+		if !m.Learner {
+			balance += topology.Choose(r.view.observedNode(m.Node).Alive, 1, -1)
+		}
+	}
+	return balance <= 0
+}
+
+// lacksTarget reports whether a group has no learner, and no node that could get one.
+func (r *stallReview) lacksTarget(id raft.GroupID) bool {
+	observed, _ := r.view.observedGroup(id)
+	_, learners := splitMembers(observed.Members)
+	return len(learners)+len(r.view.candidatesWithRoom(id, observed.Members)) == 0
+}

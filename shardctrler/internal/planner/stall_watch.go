@@ -1,0 +1,289 @@
+package planner
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+)
+
+const (
+	// StallAfter is how long a goal may make no progress. It leaves the planner time to give up a learner and to try another.
+	StallAfter = 2 * time.Minute
+	// installTimeMax limits the time that is added to StallAfter after a long copy, whose installation shows no progress.
+	installTimeMax = 10 * time.Minute
+	// reviewAfter is how long a goal must be idle before the watch asks the queue for the reason, which costs a plan.
+	reviewAfter = 20 * time.Second
+	// forgetAfter is how long a goal that ended without success is remembered, in case it returns.
+	forgetAfter = time.Minute
+	// restartsMax is how often the copies of a goal may start over. After that, only getting further than before is progress.
+	restartsMax = 3
+	// IdleGoalsMax limits the result of StallWatch.IdleGoals. One goal is enough for a warning.
+	IdleGoalsMax = 64
+)
+
+// StallWatch finds the goals that make no progress; see [UnmetGoals]. Its results are only shown, and no decision depends
+// on them. It reads no clock. The zero value is ready for use.
+//
+// A goal makes progress if it comes closer than it has been, or if one of its copies gets further than before. So a loop
+// makes none. A goal that waits in the queue shares the progress of the copies that it waits for.
+type StallWatch struct {
+	goals map[GoalKey]*watchedGoal
+	// advancedAt records when each group last took part in any progress.
+	advancedAt map[raft.GroupID]time.Time
+	// snapshots is that of the last input, and snapshotGrewAt is when any snapshot last grew.
+	snapshots      map[raft.ReplicaKey]SnapshotProgress
+	snapshotGrewAt time.Time
+}
+
+// StallInput is what a StallWatch sees of the cluster. The maps may be nil.
+type StallInput struct {
+	Now      time.Time
+	State    *topology.State
+	Observed topology.Observed
+	// Snapshots has the snapshots that are under way. The watch keeps the map.
+	Snapshots map[raft.ReplicaKey]SnapshotProgress
+	// Working has the moves that compare or catch up, which no count of bytes shows.
+	Working map[topology.OperationID]bool
+	// Refusals has the errors with which the log refuses the planner's operations on groups.
+	Refusals map[raft.GroupID]string
+}
+
+// SnapshotProgress is how far a snapshot has come.
+type SnapshotProgress struct {
+	ReceivedBytes int64
+	// IsQueued is true while it waits for other snapshots.
+	IsQueued bool
+}
+
+// GoalHistory is what a watch knows about the past of a goal.
+type GoalHistory struct {
+	GoalKey
+	// Idle is the time since the last progress, and Busy is how long the present step had made progress until then.
+	Idle, Busy time.Duration
+	// Closest is the lowest distance that the goal has had, and Distance and Position are its last ones.
+	Closest, Distance, Position uint64
+	// Restarts counts the copies that have started over since the last step.
+	Restarts int
+	Copies   []CopyHistory
+}
+
+// CopyHistory is how far the copies of a goal to one target have come.
+type CopyHistory struct {
+	// Target is a node, or the group that a shard goes to. Attempt is the latest replica or move.
+	Target, Attempt uint64
+	// Bytes is what the attempt has delivered, and FurthestBytes is what it must exceed to make progress.
+	Bytes, FurthestBytes int64
+	// Lag is the lowest lag of a learner since it last received a part of a snapshot, or -1.
+	Lag int64
+}
+
+// watchedGoal is a goal with its history.
+type watchedGoal struct {
+	goal    Goal
+	history GoalHistory
+	// seenAt is when the goal was last unmet. The durations of the history end then.
+	seenAt time.Time
+	// hasEnded is true while the goal is not unmet, and returns counts how often it has come back.
+	hasEnded bool
+	returns  int
+	// isExcused is true if the last review found the goal held, or behind copies that advance.
+	isExcused bool
+}
+
+// Update takes a new observation, and returns the goals that have stalled, sorted by kind and ID.
+func (w *StallWatch) Update(in StallInput) (stalls []Stall) {
+	w.prepare(in)
+	unmet := make(map[GoalKey]bool)
+	for _, goal := range UnmetGoals(in.State, in.Observed, in.Now) {
+		unmet[goal.GoalKey] = true
+		w.observe(in, goal)
+	}
+	var idle []*watchedGoal
+	for key, g := range w.goals {
+		g.hasEnded = !unmet[key]
+		switch isInherited := g.goal.work == ""; {
+		case g.hasEnded && !isInherited && g.goal.wasReached(in.State, in.Observed):
+			w.noteAdvance(in.Now, g.goal)
+			delete(w.goals, key)
+		case g.hasEnded && in.Now.Sub(g.seenAt) >= forgetAfter:
+			delete(w.goals, key)
+		case g.hasEnded && g.returns < restartsMax:
+			// A goal that keeps coming back is a loop. Its warning stays between two rounds.
+		case g.history.Idle >= reviewAfter:
+			idle = append(idle, g)
+		}
+	}
+	if len(idle) == 0 {
+		return nil
+	}
+	slices.SortFunc(idle, func(a, b *watchedGoal) int { return compareGoalKeys(a.goal.GoalKey, b.goal.GoalKey) })
+	review := newStallReview(in, w)
+	for _, g := range idle {
+		h := &g.history
+		if excusedAt := review.excusedAt(g.goal); !excusedAt.IsZero() {
+			h.Idle = min(h.Idle, in.Now.Sub(excusedAt))
+		}
+		g.isExcused = h.Idle < reviewAfter
+		if h.Idle >= StallAfter+min(h.Busy/10, installTimeMax) {
+			stalls = append(stalls, Stall{Goal: g.goal, Idle: h.Idle, Cause: review.causeOf(g.goal, h.Restarts+g.returns)})
+		}
+	}
+	return stalls
+}
+
+func compareGoalKeys(a, b GoalKey) int {
+	return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.ID, b.ID))
+}
+
+// prepare drops the times that can no longer excuse a goal, and notes whether snapshots grow.
+func (w *StallWatch) prepare(in StallInput) {
+	if w.goals == nil {
+		w.goals = make(map[GoalKey]*watchedGoal)
+	}
+	if w.advancedAt == nil {
+		w.advancedAt = make(map[raft.GroupID]time.Time)
+	}
+	maps.DeleteFunc(w.advancedAt, func(_ raft.GroupID, at time.Time) bool { return in.Now.Sub(at) > StallAfter+installTimeMax })
+	for key, snapshot := range in.Snapshots {
+		if snapshot.ReceivedBytes > w.snapshots[key].ReceivedBytes {
+			w.snapshotGrewAt = in.Now
+		}
+	}
+	w.snapshots = in.Snapshots
+}
+
+// observe brings the history of an unmet goal up to date.
+func (w *StallWatch) observe(in StallInput, goal Goal) {
+	g := w.goals[goal.GoalKey]
+	if g == nil || (g.hasEnded && g.history.Position != goal.position) {
+		g = &watchedGoal{history: newGoalHistory(goal), seenAt: in.Now}
+		w.goals[goal.GoalKey] = g
+	}
+	if g.hasEnded {
+		g.returns++
+	}
+	h := &g.history
+	h.Idle += max(0, in.Now.Sub(g.seenAt))
+	g.goal, g.seenAt = goal, in.Now
+	hasMoved := goal.position != h.Position
+	isCloser := hasMoved && (goal.distance < h.Closest || h.Closest == 0)
+	if isCloser || goal.IsHeld {
+		// A copy that was held may have to start over.
+		*h, g.returns, g.isExcused = newGoalHistory(goal), 0, goal.IsHeld
+	}
+	if !hasMoved && h.Distance != goal.distance {
+		// An order or a failure has changed the goal. That is no progress.
+		h.Closest = goal.distance
+	}
+	h.Distance, h.Position = goal.distance, goal.position
+	if hasCopied := h.recordCopies(in, goal); hasCopied || isCloser {
+		h.Idle, h.Busy = 0, h.Busy+h.Idle
+		w.noteAdvance(in.Now, goal)
+	}
+}
+
+func newGoalHistory(goal Goal) GoalHistory {
+	return GoalHistory{GoalKey: goal.GoalKey, Closest: goal.distance, Distance: goal.distance, Position: goal.position}
+}
+
+func (w *StallWatch) noteAdvance(now time.Time, goal Goal) {
+	w.advancedAt[goal.Group] = now
+	if goal.From != 0 {
+		w.advancedAt[goal.From] = now
+	}
+}
+
+// recordCopies records how far the copies of a goal have come, and reports whether that is progress.
+func (h *GoalHistory) recordCopies(in StallInput, goal Goal) (hasAdvanced bool) {
+	switch goal.Kind {
+	case GoalShard:
+		if goal.Move == 0 {
+			return false
+		}
+		if in.State.Holds.HasMove(goal.Move) {
+			h.Restarts, h.Copies = 0, nil
+			return false
+		}
+		now := CopyHistory{Target: uint64(goal.Group), Attempt: uint64(goal.Move), Lag: -1}
+		byMove := func(m topology.ObservedImport, id topology.OperationID) int { return cmp.Compare(m.Move, id) }
+		// After the first copy, the count of bytes may fall without a failure.
+		if i, ok := slices.BinarySearchFunc(in.Observed.Imports, goal.Move, byMove); ok && !in.Working[goal.Move] {
+			now.Bytes = in.Observed.Imports[i].ReceivedBytes
+		}
+		return h.recordCopy(now) || (in.Working[goal.Move] && h.Restarts <= restartsMax)
+	case GoalReplicas, GoalIntact:
+		observed, _ := topology.ObservedGroupOf(&in.Observed, goal.Group)
+		for _, m := range observed.Members {
+			key := raft.ReplicaKey{Group: goal.Group, Replica: m.Replica}
+			now := CopyHistory{Target: uint64(m.Node), Attempt: uint64(m.Replica), Bytes: in.Snapshots[key].ReceivedBytes, Lag: -1}
+			if m.Learner && m.Lag >= 0 {
+				now.Lag = max(m.Lag, LearnerLagMax)
+			}
+			if in.State.Holds.HasReplica(key) {
+				h.Copies = slices.DeleteFunc(h.Copies, func(c CopyHistory) bool { return c.Target == now.Target })
+			} else if m.Learner || now.Bytes > 0 {
+				hasAdvanced = h.recordCopy(now) || hasAdvanced
+			}
+		}
+	}
+	return hasAdvanced
+}
+
+// recordCopy records the present state of one copy, and reports whether that is progress.
+func (h *GoalHistory) recordCopy(now CopyHistory) bool {
+	i := slices.IndexFunc(h.Copies, func(c CopyHistory) bool { return c.Target == now.Target })
+	if i < 0 {
+		i, h.Copies = len(h.Copies), append(h.Copies, CopyHistory{Target: now.Target, Attempt: now.Attempt, Lag: now.Lag})
+	}
+	c := &h.Copies[i]
+	if hasFallen := 0 < now.Bytes && now.Bytes < c.Bytes; hasFallen || now.Attempt != c.Attempt {
+		c.Attempt, c.Bytes = now.Attempt, now.Bytes
+		if h.Restarts++; h.Restarts <= restartsMax {
+			c.FurthestBytes, c.Lag = 0, now.Lag
+		}
+	}
+	c.Bytes = max(c.Bytes, now.Bytes)
+	switch {
+	case now.Bytes > c.FurthestBytes:
+		c.FurthestBytes, c.Lag = now.Bytes, -1
+		return true
+	case now.Lag >= 0 && now.Lag < c.Lag:
+		c.Lag = now.Lag
+		return true
+	case c.Lag < 0:
+		c.Lag = now.Lag
+	}
+	return false
+}
+
+// IdleGoals returns the histories of the goals that have been idle longest without an excuse. With these, the watch of
+// the next leader of the config group continues.
+func (w *StallWatch) IdleGoals() (idle []GoalHistory) {
+	for _, g := range w.goals {
+		if !g.isExcused {
+			idle = append(idle, g.history)
+		}
+	}
+	slices.SortFunc(idle, func(a, b GoalHistory) int {
+		return cmp.Or(cmp.Compare(b.Idle, a.Idle), compareGoalKeys(a.GoalKey, b.GoalKey))
+	})
+	idle = idle[:min(len(idle), IdleGoalsMax)]
+	for i := range idle {
+		idle[i].Copies = slices.Clone(idle[i].Copies)
+	}
+	return idle
+}
+
+// ResumeStallWatch returns a watch that continues from what IdleGoals returned at the given time.
+func ResumeStallWatch(idle []GoalHistory, at time.Time) StallWatch {
+	w := StallWatch{goals: make(map[GoalKey]*watchedGoal)}
+	for _, h := range idle {
+		h.Copies = slices.Clone(h.Copies)
+		w.goals[h.GoalKey] = &watchedGoal{history: h, seenAt: at}
+	}
+	return w
+}
