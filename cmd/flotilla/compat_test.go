@@ -94,6 +94,7 @@ func TestJSONCompat(t *testing.T) {
 		"group list":            []cli.GroupJSON{},
 		"move list":             []cli.MoveJSON{},
 		"move list --queue":     []managecmd.CopyJSON{},
+		"move wait":             cli.OrderJSON{},
 		"node list":             []cli.NodeJSON{},
 		"partitions show":       partitions.Status{},
 		"partitions show --key": partitioncmd.KeyPartitionJSON{},

@@ -14,20 +14,29 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/managecmd"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
+	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 )
 
 // A new command in one of these families is an order, unless it is listed here.
-func TestEveryOrderTakesWaitAndJSON(t *testing.T) {
+func TestEveryOrderTakesWaitTimeoutAndJSON(t *testing.T) {
+	root := newRootCommand()
+	orders := []string{"init", "freeze", "take-over", "import finish", "backup abandon"}
 	noOrders := []string{"list", "get", "status", "locate", "wait", "can-stop", "record", "log", "show"}
-	for _, family := range newRootCommand().Commands() {
+	for _, family := range root.Commands() {
 		if !slices.Contains([]string{"node", "group", "shard", "move", "settings", "upgrade", "user", "access", "partitions"}, family.Name()) {
 			continue
 		}
 		for _, c := range family.Commands() {
-			if !slices.Contains(noOrders, c.Name()) && (c.Flags().Lookup("wait") == nil || c.Flags().ShorthandLookup("o") == nil) {
-				t.Errorf("%s lacks --wait or -o: pass it to cli.AsOrder", c.CommandPath())
+			if !slices.Contains(noOrders, c.Name()) {
+				orders = append(orders, family.Name()+" "+c.Name())
 			}
+		}
+	}
+	for _, order := range orders {
+		c, _, err := root.Find(strings.Fields(order))
+		if err != nil || c.Flags().Lookup("wait") == nil || c.Flags().Lookup("timeout") == nil || c.Flags().ShorthandLookup("o") == nil {
+			t.Errorf("%s lacks --wait, --timeout or -o (%v): pass it to cli.AsOrder", order, err)
 		}
 	}
 }
@@ -37,6 +46,7 @@ func TestUsageOfOrders(t *testing.T) {
 		"shard move": "missing SHARDS and GROUP", "shard move 1": "missing GROUP", "shard move 7 2 3": "unexpected argument",
 		"shard move 1 2 --file plan": "want either", "shard move 9-3 2": "as in 3-9", "shard move 0-3 0": "shard unpin",
 		"shard move 1 2 --timeout 1s": "together with --wait", "shard move 1 2 -o yaml": "want table or json",
+		"node scale n 3 --timeout -1s": "--timeout", "move wait -o yaml": "want table or json",
 		"node drain": "want either NODE or --zone", "node drain n1 --zone a": "want either", "group move-replica 2 n1": "missing TO",
 	} {
 		if code, _, stderr := runCommand(t, strings.Fields(line)...); code != exitUsage || !strings.Contains(stderr, want) {
@@ -140,5 +150,45 @@ func TestOrdersForShards(t *testing.T) {
 		c.reach("upgrade finish")
 		c.reach("access enforce --off")
 		c.mustRun("user set app on -@dangerous --wait -o json", "user delete app --wait -o json")
+	})
+}
+
+// TestAScriptGivesOrders uses only JSON, exit codes and time limits, from the creation of a cluster to its freeze.
+func TestAScriptGivesOrders(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		ends := func(line string, state cli.OrderState, text string) orderResult {
+			t.Helper()
+			return c.endsAs(c.startOrder(line), state, text)
+		}
+		for i := range 4 {
+			c.Nodes[c.AddNode()].Name = fmt.Sprint("f-", i)
+		}
+		ends("init --wait --timeout 2s", cli.OrderFailed, "")
+		for i := range c.Nodes {
+			c.Start(i)
+		}
+		if r := c.reach("init --shards 8 --groups 4"); r.Cluster != c.Map().ClusterId {
+			t.Errorf("init has printed %s, want the cluster %s", r.stdout, c.Map().ClusterId)
+		}
+		if r := ends("move wait --balanced", cli.OrderDone, ""); r.Message != goal.BalancedText {
+			t.Errorf("move wait has printed %s, want the message %q", r.stdout, goal.BalancedText)
+		}
+
+		ends("move pause --for 1h", cli.OrderRecorded, "")
+		move := ends(fmt.Sprint("shard move 0 ", 2+(c.Map().Shards[0].Group-1)%4), cli.OrderRecorded, "").Move
+		ends(fmt.Sprint("move wait --timeout 2s ", move), cli.OrderFailed, "stopped waiting")
+		if r := ends("node scale f 3 --timeout 2s", cli.OrderFailed, "the order stands"); !strings.Contains(r.Message, "f-3 is being drained") {
+			t.Errorf("node scale has printed %s, want the steps that it has taken", r.stdout)
+		}
+		ends("move resume --timeout 1m", cli.OrderDone, "")
+		if r := ends(fmt.Sprint("move wait ", move), cli.OrderDone, ""); r.Move != move {
+			t.Errorf("move wait has printed %s, want the move %d", r.stdout, move)
+		}
+		ends("node scale f 3 --timeout 1h", cli.OrderDone, "")
+		ends("node scale f 3 --finish --timeout 2s", cli.OrderFailed, "f-3 has not stopped yet")
+		if r := <-c.startOrder("node scale other 3 --timeout 1h"); r.code != exitFailed || r.stdout != "" {
+			t.Errorf("a refused order exits with %d and prints %q, want 1 and nothing", r.code, r.stdout)
+		}
+		ends("freeze --timeout 1m", cli.OrderDone, "")
 	})
 }

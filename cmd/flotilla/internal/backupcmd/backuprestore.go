@@ -449,5 +449,5 @@ nothing is deleted, and the cluster serves them all.`,
 	redis.AddFlags(command)
 	cli.AddYesFlag(command)
 	location.addFlags(command)
-	return command
+	return cli.AsOrder(g, command, cli.AlwaysWaits)
 }

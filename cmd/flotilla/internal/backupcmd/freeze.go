@@ -58,5 +58,5 @@ the running archive, or reads the archive's location itself.`,
 	command.Flags().BoolVar(&o.AcceptLoss, "accept-loss", false, "with --undo, serve even if another cluster or a Redis may have replaced this one")
 	location.addFlags(command)
 	cli.AddYesFlag(command)
-	return command
+	return cli.AsOrder(g, command, cli.AlwaysWaits)
 }

@@ -47,7 +47,7 @@ after a failover. That also holds with --source-stopped.`,
 	command.Flags().Bool("accept-loss", false, "open the cluster even if it may lack writes of the source")
 	command.Flags().BoolVar(&rewriteConfig, "rewrite-config", false,
 		"run CONFIG REWRITE at the source, so that it also refuses writes after a restart")
-	return command
+	return cli.AsOrder(g, command, cli.AlwaysWaits)
 }
 
 // finishedText is the last line of a successful import finish.

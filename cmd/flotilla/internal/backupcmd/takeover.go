@@ -83,7 +83,7 @@ whoever can write to it could add a user. Such an archive has no passwords.`,
 		"go back before damaged files, even if that deletes more than a minute of writes from the standby")
 	command.Flags().BoolVar(&users, "users", false, "install the primary's users, even if the archive is not encrypted")
 	command.Flags().BoolVar(&noUsers, "no-users", false, "do not install the primary's users, and do not enforce rights")
-	return command
+	return cli.AsOrder(g, command, cli.AlwaysWaits)
 }
 
 // lossText describes the writes that a take-over has lost. last is the last record in the archive, or nil.

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -14,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 )
 
-// An order is a command that changes the cluster. All orders take --wait and -o json; see AsOrder.
+// An order is a command that changes the cluster. All orders take --wait, --timeout and -o json; see AsOrder.
 
 // OrderJSON is what an order prints with -o json. The fields that do not apply to it are left out.
 type OrderJSON struct {
@@ -30,6 +31,8 @@ type OrderJSON struct {
 	Shards []uint64 `json:"shards,omitempty"`
 	Groups []uint64 `json:"groups,omitempty"`
 	Nodes  []uint64 `json:"nodes,omitempty"`
+	// Cluster is the ID of the cluster, for init.
+	Cluster string `json:"cluster,omitempty"`
 	// Until is when a pause, a cancellation or a maintenance ends by itself.
 	Until string `json:"until,omitempty"`
 	// Forecast is the result of --dry-run.
@@ -61,43 +64,80 @@ func (g *Globals) Pursue(target goal.Goal) {
 // AlwaysWaits is the argument of AsOrder for an order that returns only when it has reached its goal.
 const AlwaysWaits = ""
 
-// AsOrder adds --wait and -o json to a command whose RunE gives an order, prints a text, and fills in g.Order. The
-// argument waitsUntil completes the help of --wait. A command that has its own -o json keeps it.
+// AsOrder adds --wait, --timeout and -o json to a command whose RunE gives an order, prints a text, and fills in g.Order.
+// The argument waitsUntil completes the help of --wait. A command that has its own --timeout or -o json keeps it.
 func AsOrder(g *Globals, command *cobra.Command, waitsUntil string) *cobra.Command {
 	flags, give := command.Flags(), command.RunE
-	var timeout time.Duration
-	usage := "accepted as by all orders: this one is complete when the command returns"
-	if waitsUntil != AlwaysWaits {
-		usage = "return only when " + waitsUntil + "; fail if that is undone or cannot be reached"
-		flags.DurationVar(&timeout, "timeout", 0, "with --wait, give up after this time (0 means never)")
+	if waitsUntil == AlwaysWaits {
+		flags.Bool("wait", false, "accepted as by all orders: this one is complete when the command returns")
+		return AsWait(g, command)
 	}
-	wait := flags.Bool("wait", false, usage)
-	hasOwnJSON := flags.Lookup("output") != nil
-	if !hasOwnJSON {
-		g.AddOutputFlag(command)
-	}
+	timeout := flags.Duration("timeout", 0, "with --wait, give up after this time (0 means never)")
+	wait := flags.Bool("wait", false, "return only when "+waitsUntil+"; fail if that is undone or cannot be reached")
 	command.RunE = func(c *cobra.Command, args []string) error {
-		if timeout < 0 || (timeout > 0 && !*wait) {
-			return Usagef("--timeout %v: want a positive duration, together with --wait", timeout)
-		}
-		out, printsJSON := c.OutOrStdout(), g.Output == "json" && !hasOwnJSON
-		var text strings.Builder
-		if printsJSON {
-			c.SetOut(&text)
+		if *timeout < 0 || (*timeout > 0 && !*wait) {
+			return Usagef("--timeout %v: want a positive duration, together with --wait", *timeout)
 		}
 		if err := give(c, args); err != nil {
+			return err
+		}
+		return g.Order.finish(c, *wait, *timeout)
+	}
+	return WithOrderJSON(g, command)
+}
+
+// AsWait adds --timeout and -o json to a command whose RunE returns only at its goal. The timeout interrupts it, as a
+// signal does. Any other error counts as a refusal, unless RunE has passed it to g.Order.End.
+func AsWait(g *Globals, command *cobra.Command) *cobra.Command {
+	var timeout time.Duration
+	if command.Flags().Lookup("timeout") == nil {
+		command.Flags().DurationVar(&timeout, "timeout", 0, "give up after this time (0 means never)")
+	}
+	run := command.RunE
+	command.RunE = func(c *cobra.Command, args []string) error {
+		if err := CheckNotNegative("--timeout", timeout); err != nil {
+			return err
+		}
+		// The context has no deadline, because calls would then take it for their own time limit.
+		ctx, interrupt := context.WithCancel(c.Context())
+		defer interrupt()
+		if timeout > 0 {
+			defer time.AfterFunc(timeout, interrupt).Stop()
+		}
+		c.SetContext(ctx)
+		err := run(c, args)
+		switch {
+		case err == nil:
+			return g.Order.finish(c, true /* wait */, 0 /* timeout */)
+		case timeout > 0 && ctx.Err() != nil:
+			return g.Order.End(err)
+		}
+		return err
+	}
+	return WithOrderJSON(g, command)
+}
+
+// WithOrderJSON adds -o json to a command whose RunE sets the state of g.Order, unless the order is refused.
+func WithOrderJSON(g *Globals, command *cobra.Command) *cobra.Command {
+	if command.Flags().Lookup("output") != nil {
+		return command
+	}
+	g.AddOutputFlag(command)
+	run := command.RunE
+	command.RunE = func(c *cobra.Command, args []string) error {
+		if g.Output != "json" {
+			return run(c, args)
+		}
+		var text strings.Builder
+		out := c.OutOrStdout()
+		c.SetOut(&text)
+		err := run(c, args)
+		if isRefused := g.Order.State == ""; isRefused {
 			fmt.Fprint(c.ErrOrStderr(), text.String())
 			return err
 		}
-		err := g.Order.finish(c, *wait, timeout)
-		if !printsJSON {
-			return err
-		}
 		g.Order.Order, g.Order.Message = strings.TrimPrefix(c.CommandPath(), c.Root().Name()+" "), strings.TrimSpace(text.String())
-		if writeErr := WriteJSON(out, g.Order.OrderJSON); err == nil {
-			return writeErr
-		}
-		return err
+		return cmp.Or(err, WriteJSON(out, g.Order.OrderJSON))
 	}
 	return command
 }
@@ -109,8 +149,7 @@ func (o *orderOutcome) finish(c *cobra.Command, wait bool, timeout time.Duration
 		o.State = OrderDryRun
 		return nil
 	case o.Await == nil:
-		o.State = OrderDone
-		return nil
+		return o.End(nil)
 	case !wait:
 		o.State = OrderRecorded
 		return nil
@@ -121,7 +160,11 @@ func (o *orderOutcome) finish(c *cobra.Command, wait bool, timeout time.Duration
 		ctx, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()
 	}
-	err := o.Await(ctx, c.ErrOrStderr())
+	return o.End(o.Await(ctx, c.ErrOrStderr()))
+}
+
+// End records how the wait for the goal has ended, and returns its argument.
+func (o *orderOutcome) End(err error) error {
 	o.State = OrderDone
 	if err != nil {
 		o.State, o.Error = OrderFailed, admin.OneLine(err)

@@ -28,7 +28,6 @@ func NewMoveCommand(g *cli.Globals) *cobra.Command {
 const pollInterval = 200 * time.Millisecond
 
 func newMoveWaitCommand(g *cli.Globals) *cobra.Command {
-	var timeout time.Duration
 	var balanced bool
 	wait := &cobra.Command{
 		Use:   "wait [ID...]",
@@ -57,24 +56,18 @@ pause or a cancellation holds work back.`,
 				}
 				ids = append(ids, id)
 			}
-			ctx := c.Context()
-			if err := cli.CheckNotNegative("--timeout", timeout); err != nil {
-				return err
-			}
-			if timeout > 0 {
-				var cancel context.CancelFunc
-				ctx, cancel = context.WithTimeout(ctx, timeout)
-				defer cancel()
-			}
+			view := cli.NewWaitView(c.ErrOrStderr())
 			if balanced {
-				return waitBalanced(ctx, g, c.OutOrStdout(), cli.NewWaitView(c.ErrOrStderr()))
+				return g.Order.End(waitBalanced(c.Context(), g, c.OutOrStdout(), view))
 			}
-			return waitMoves(ctx, g, ids, cli.NewWaitView(c.ErrOrStderr()))
+			if len(ids) == 1 {
+				g.Order.Move = ids[0]
+			}
+			return g.Order.End(waitMoves(c.Context(), g, ids, view))
 		},
 	}
-	wait.Flags().DurationVar(&timeout, "timeout", 0, "give up after this time (0 means never)")
 	wait.Flags().BoolVar(&balanced, "balanced", false, "wait until the planner has nothing left to do")
-	return wait
+	return cli.AsWait(g, wait)
 }
 
 // waitMoves waits for the moves with the given IDs. Without IDs, it waits until no move is in progress or planned.

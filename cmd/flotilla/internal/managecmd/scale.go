@@ -31,7 +31,7 @@ again, also with another COUNT.
 
 Nodes that you add need no such step: start them with --join.`,
 		Example: `  flotilla node scale flotilla 3
-  flotilla node scale flotilla 3 --finish`,
+  flotilla node scale flotilla 3 --finish --timeout 10m`,
 		Args: cli.CheckArgs,
 	}
 	finish := scale.Flags().Bool("finish", false, "remove the other nodes after they have stopped")
@@ -59,7 +59,10 @@ Nodes that you add need no such step: start them with --join.`,
 			Stderr:    c.ErrOrStderr(),
 			Confirm:   func(o report.Order) error { return cli.ConfirmIfRisky(c, g, o) },
 			WaitEmpty: func(ctx context.Context, node uint64) error {
-				return cli.AwaitGoal(ctx, g, emptied(node), c.ErrOrStderr())
+				if err := cli.AwaitGoal(ctx, g, emptied(node), c.ErrOrStderr()); err != nil {
+					return g.Order.End(err)
+				}
+				return nil
 			},
 		}
 		if *finish {

@@ -85,9 +85,10 @@ It fails if that cluster has another name than --cluster-name.`,
 					defer cancel()
 				}
 				cluster, err := g.Cluster.InitAndWait(ctx, request, c.ErrOrStderr())
-				if err != nil {
+				if g.Order.End(err) != nil {
 					return err
 				}
+				g.Order.Cluster = cluster
 				fmt.Fprintf(c.OutOrStdout(), "cluster %s\n", cluster)
 				warnOfExistingCluster(ctx, c, g, sharding, request.ClusterName)
 				return nil
@@ -101,6 +102,7 @@ It fails if that cluster has another name than --cluster-name.`,
 			if err != nil {
 				return err
 			}
+			g.Order.State, g.Order.Cluster = cli.OrderRecorded, response.ClusterId
 			fmt.Fprintf(c.OutOrStdout(), "cluster %s\n", response.ClusterId)
 			if response.Warning != "" {
 				fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: %s\n", response.Warning)
@@ -117,7 +119,7 @@ It fails if that cluster has another name than --cluster-name.`,
 	addClusterNameFlag(command.Flags(), &request.ClusterName, "`NAME` of the cluster; by default, the name with which the node in --server was started")
 	command.Flags().BoolVar(&wait, "wait", false, "wait for all nodes in --server, create the cluster unless it exists, and return when it serves")
 	command.Flags().DurationVar(&timeout, "timeout", 0, "with --wait, give up after this time (0 means never)")
-	return command
+	return cli.WithOrderJSON(g, command)
 }
 
 // warnOfExistingCluster warns of flags that had no effect, because the cluster existed already. It ignores a failed
