@@ -56,7 +56,7 @@ var pureImports = map[string]part{
 	"shardctrler/shardmap":     "raft internal/base/hashslot internal/base/keyname internal/base/phrase",
 	"shardctrler/internal/topology": `raft shardctrler/shardmap internal/keys/clears
 		internal/base/bytesize internal/base/clustername internal/base/cost internal/base/keyevents internal/base/limits
-		internal/base/oldtext internal/base/phrase internal/base/protocol`,
+		internal/base/nodename internal/base/oldtext internal/base/phrase internal/base/protocol`,
 	"shardkv/internal/machine": `raft raft/statestore shardctrler/shardmap shardkv/internal/names
 		internal/keys/largestring internal/keys/lockqueue internal/keys/ownership
 		internal/base/frame internal/base/keyname internal/base/limits internal/base/oldtext internal/base/phrase

@@ -68,7 +68,7 @@ func PlanWithNotes(s *topology.State, o topology.Observed) ([]topology.Operation
 	return p.operations, p.notes
 }
 
-// planNodeStates plans the state changes of nodes that went down or came back.
+// planNodeStates plans the state changes of nodes that went down, came back or were replaced.
 func (p *planner) planNodeStates() {
 	for _, n := range p.state.Nodes {
 		switch observed := p.observedNode(n.ID); {
@@ -76,6 +76,8 @@ func (p *planner) planNodeStates() {
 			p.add(topology.SetNodeState{Node: n.ID, State: shardmap.NodeDown}, "no message from it for %v", observed.Silent.Round(time.Second))
 		case n.State == shardmap.NodeDown && observed.Alive:
 			p.add(topology.SetNodeState{Node: n.ID, State: shardmap.NodeUp}, "it responds again")
+		case topology.IsObsolete(p.state, n) && observed.Silent >= topology.ReplaceAfter(p.state.Policy):
+			p.add(topology.SetNodeState{Node: n.ID, State: shardmap.NodeRemoved}, "another node has taken its name, and no group has a replica on it")
 		}
 	}
 }

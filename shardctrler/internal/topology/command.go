@@ -34,7 +34,8 @@ type Init struct {
 }
 
 // Register adds a node and gives it an ID. A node whose random ID is known keeps its ID, and its addresses are
-// updated. Its result has the type Registered.
+// updated. From feature level 8 on, it may take the name of a lost node: see succession.go. Its result has the type
+// Registered.
 type Register struct {
 	// ClusterID and Node are the identity in the node's data directory. They are zero for a new node.
 	ClusterID string

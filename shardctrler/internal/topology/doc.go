@@ -67,7 +67,7 @@
 //   - A [shardmap.Map] has the index of the last entry that changed it as its revision.
 //     The higher revision wins. For a single shard, the higher generation wins
 //     whatever the revisions are.
-//   - A node ID belongs to one data directory forever.
+//   - A node ID belongs to one data directory forever. A name may pass to another one: see succession.go.
 //   - After a recovery, the config group or a group continues from an earlier state, so the shard table and the
 //     groups may disagree. These groups are in doubt (see [Doubt]): each is asked for its shards, and the higher
 //     generation of a shard wins.
@@ -177,7 +177,7 @@
 //	member        replica u, node u, flags b (1 learner, 2 first, 4 gone)
 //	operation     id u, at i, decision u, reason t, tag b, and by tag
 //	  1 CreateGroups      (node u*, preferred u)*, owner's index u*
-//	  2 SetNodeState      node u, state b
+//	  2 SetNodeState      node u, state b; "removed" takes effect from level 8 on
 //	  3 Birth             group u, generation u
 //	  4 TransferLeader    group u, epoch u, node u
 //	  5 ChangeMembership  group u, epoch u, member*, added u

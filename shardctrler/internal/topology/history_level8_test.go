@@ -1,9 +1,19 @@
 package topology
 
+import (
+	"fmt"
+
+	"github.com/flotilla-kv/flotilla/internal/base/nodename"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
 // drawLevel8 adds the commands of release 0.8.0. It may change until that is released.
 func drawLevel8(h *history, c Command) Command {
 	if len(h.state.Configs) == 0 {
 		return c
+	}
+	if h.intN(25) == 0 {
+		return drawSuccession(h)
 	}
 	switch h.intN(100) {
 	case 0:
@@ -12,4 +22,20 @@ func drawLevel8(h *history, c Command) Command {
 		return h.asOrder(Set{Name: SettingKeyspaceEvents, Text: pick(h, []string{"", "AKE", "Ex", "?"})})
 	}
 	return c
+}
+
+// drawSuccession draws a successor of a node, the return of a node, or the removal of its record.
+func drawSuccession(h *history) Command {
+	n := pick(h, h.state.Nodes)
+	r := n.Registration
+	r.Name, _ = nodename.Original(n.Name, uint64(n.ID))
+	switch h.intN(4) {
+	case 0:
+		r.RandomID = fmt.Sprint("successor-", h.drawCount)
+		return Register{Registration: r, Highest: h.level}
+	case 1:
+		return Register{Node: n.ID, Registration: r, Highest: h.level}
+	}
+	state := pick(h, []shardmap.NodeState{shardmap.NodeDown, shardmap.NodeRemoved})
+	return Commit{Operations: []Operation{{Reason: "reason", Body: SetNodeState{Node: n.ID, State: state}}}}
 }

@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -78,11 +79,17 @@ func (r Registration) Check() error {
 }
 
 func (d *draft) register(c Register) (Registered, error) {
-	knownNode, isKnown, err := d.CheckRegister(c)
+	knownNode, isKnown, err := checkIdentity(&d.State, c)
+	if err != nil {
+		return Registered{}, err
+	}
+	grant, err := grantName(&d.State, c, cmp.Or(knownNode.ID, c.Node))
+	c.Name = grant.name
 	switch {
 	case err != nil:
 		return Registered{}, err
 	case isKnown:
+		grant.renameReplaced(d, knownNode.ID)
 		return d.registerAgain(knownNode, c.Registration), nil
 	case len(d.Nodes) >= nodesMax && !d.deleteRemovedNode():
 		return Registered{}, ErrTooManyNodes
@@ -93,6 +100,7 @@ func (d *draft) register(c Register) (Registered, error) {
 		d.LastNode++
 		id = d.LastNode
 	}
+	grant.renameReplaced(d, id)
 	d.putNode(Node{Registration: c.Registration, ID: id, State: shardmap.NodeUp, Since: d.Time})
 	d.addEvent("register", SubjectNode(id), fmt.Sprintf("%q at %s joined, zone %q", c.Name, c.Addr, c.Zone))
 	return Registered{ClusterID: d.ClusterID, Node: id}, nil
@@ -116,6 +124,18 @@ func (d *draft) deleteRemovedNode() bool {
 // CheckRegister returns an error if a registration would be refused. Otherwise, if the node has registered before, it
 // returns its record and true.
 func (s *State) CheckRegister(c Register) (knownNode Node, isKnown bool, err error) {
+	knownNode, isKnown, err = checkIdentity(s, c)
+	if err != nil {
+		return Node{}, false, err
+	}
+	if _, err := grantName(s, c, cmp.Or(knownNode.ID, c.Node)); err != nil {
+		return Node{}, false, err
+	}
+	return knownNode, isKnown, nil
+}
+
+// checkIdentity is like State.CheckRegister, but does not check whether the name is free.
+func checkIdentity(s *State, c Register) (knownNode Node, isKnown bool, err error) {
 	if err := c.Registration.Check(); err != nil {
 		return Node{}, false, err
 	}
@@ -136,13 +156,6 @@ func (s *State) CheckRegister(c Register) (knownNode Node, isKnown bool, err err
 		return Node{}, false, fmt.Errorf("%w: it says that it is node %d, but its random ID is that of node %d", ErrUnknownNode, c.Node, knownNode.ID)
 	case !isKnown && c.Node != 0 && (idTaken || !s.Lost.Nodes.contains(uint64(c.Node))):
 		return Node{}, false, fmt.Errorf("%w: it says that it is node %d", ErrUnknownNode, c.Node)
-	}
-	other, nameTaken := s.byName(c.Name)
-	// The function Rebuild adds nodes without their random IDs. Such a record belongs to the node with the same ID and
-	// name.
-	isRebuilt := s.Has(protocol.Level5) && other.ID == c.Node && other.RandomID == ""
-	if nameTaken && other.RandomID != c.RandomID && !isRebuilt {
-		return Node{}, false, &NameTakenError{Name: c.Name, Node: other.ID}
 	}
 	return knownNode, isKnown, nil
 }
@@ -168,9 +181,15 @@ func (r Registration) String() string {
 }
 
 // setNodeState records that a node went down or came back. It refuses to change a node that an operator has removed. A
-// node that was being drained when it went down is drained again when it comes back.
+// node that was being drained when it went down is drained again when it comes back. It removes a node only if
+// that is obsolete.
 func (d *draft) setNodeState(o Operation, c SetNodeState) error {
 	n, ok := NodeOf(&d.State, c.Node)
+	if ok && c.State == shardmap.NodeRemoved && IsObsolete(&d.State, n) {
+		markRemoved(d, n)
+		d.addOperationEvent(d.withID(o), c.Kind(), SubjectNode(n.ID), fmt.Sprintf("%v: %s", c.State, o.Reason))
+		return nil
+	}
 	goesDown := ok && c.State == shardmap.NodeDown && (n.State == shardmap.NodeUp || n.State == shardmap.NodeDraining)
 	comesUp := ok && c.State == shardmap.NodeUp && n.State == shardmap.NodeDown
 	if !goesDown && !comesUp {
@@ -258,6 +277,13 @@ func (d *draft) removeNode(c RemoveNode) error {
 			return err
 		}
 	}
+	markRemoved(d, n)
+	d.addEvent("remove-node", SubjectNode(n.ID), fmt.Sprintf("an operator removes %q; its %d replicas are made anew elsewhere", n.Name, replicas))
+	return nil
+}
+
+// markRemoved removes a node, and deletes what other records say about it.
+func markRemoved(d *draft, n Node) {
 	n.State, n.Since = shardmap.NodeRemoved, d.Time
 	d.putNode(n)
 	n.dropPins(d)
@@ -265,8 +291,6 @@ func (d *draft) removeNode(c RemoveNode) error {
 	removeIfPresent(d, &d.Failures, n.ID)
 	removeIfPresent(d, &d.Journals, n.ID)
 	endMaintenance(d, n.ID, "the node is removed")
-	d.addEvent("remove-node", SubjectNode(n.ID), fmt.Sprintf("an operator removes %q; its %d replicas are made anew elsewhere", n.Name, replicas))
-	return nil
 }
 
 // checkQuorumsWithout refuses to remove a node if a group would have no majority without it.

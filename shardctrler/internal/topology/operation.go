@@ -54,7 +54,8 @@ type NewGroup struct {
 	Preferred raft.NodeID
 }
 
-// SetNodeState records that a node went down or came back.
+// SetNodeState records that a node went down or came back. From feature level 8 on, it also removes a node that another
+// one has replaced.
 type SetNodeState struct {
 	Node  raft.NodeID
 	State shardmap.NodeState
