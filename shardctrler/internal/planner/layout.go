@@ -66,6 +66,8 @@ type groupUse struct {
 	shardCount int
 	// servedBytes is the total size of those shards, in bytes.
 	servedBytes int64
+	// servedWeight is their total weight.
+	servedWeight float64
 	// largestShardBytes is the size of the largest of those shards.
 	largestShardBytes int64
 	// assignedBytes is the total size of the shards that the config assigns to the group.
@@ -155,6 +157,7 @@ func (l *layout) addShards(s *topology.State) {
 		l.bytes += bytes
 		from.shardCount++
 		from.servedBytes += bytes
+		from.servedWeight += l.sizes.weight(shard)
 		from.largestShardBytes = max(from.largestShardBytes, bytes)
 		to.assignedBytes += bytes
 		to.weight += l.sizes.weight(shard)

@@ -1,7 +1,6 @@
 package planner
 
 import (
-	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -172,6 +171,10 @@ func (p *planner) regroup() bool {
 	if lostNewGroups := p.lostNewGroups(); len(lostNewGroups) > 0 && len(lostNewGroups) < current {
 		return p.removeGroups(lostNewGroups, "the nodes of new groups were lost before these had a leader")
 	}
+	// Nothing is gained by waiting for further nodes here, because the growth would go on meanwhile.
+	if want <= current && p.mayBalanceData() && p.undoGrowth(d) {
+		return true
+	}
 	switch {
 	case want == current || !p.mayBalanceData():
 		return false
@@ -260,86 +263,6 @@ func (p *planner) addGroups(n int, reason string) {
 	}
 	b.Shards = p.gatherNeighbours(d.balance(len(p.state.Shards)))
 	p.add(b, "%s: %d are added, and get %s", reason, n, p.shardsText(b.Shards))
-}
-
-// removeGroups plans to remove groups and to give their shards to the others. It returns false if the disks have no
-// room for that.
-func (p *planner) removeGroups(groups []raft.GroupID, reason string) bool {
-	if len(groups) == 0 {
-		return false
-	}
-	d := p.newShardBalancer()
-	freedWeight := 0.0
-	for _, group := range d.serving {
-		if _, group.isLeaving = slices.BinarySearch(groups, group.id); group.isLeaving {
-			freedWeight += group.weight
-		}
-	}
-	for _, group := range d.serving {
-		group.target = group.weight + freedWeight/float64(len(d.serving)-len(groups))
-		if group.isLeaving {
-			// With a negative target weight, the group always has the largest surplus, so the shardBalancer takes all
-			// its shards.
-			group.target, group.isFull = -d.totalWeight, true
-		}
-	}
-	b := topology.Rebalance{Config: p.state.Config().Num, Remove: groups, Shards: p.gatherNeighbours(d.balance(len(p.state.Shards)))}
-	if slices.ContainsFunc(d.serving, func(group *balancedGroup) bool { return group.isLeaving && len(group.shards) > 0 }) {
-		// Undo the shardBalancer's assignments.
-		p.layout = layoutOf(p.state, p.observed)
-		return false
-	}
-	p.add(b, "%s: %d are removed, and the others get %s", reason, len(groups), p.shardsText(b.Shards))
-	return true
-}
-
-// groupsToRemove returns up to n groups to remove, sorted by ID. It prefers those that lack replicas, because removing
-// them saves the copies for the repair, and then those on the fullest nodes. Groups with pinned shards or
-// replicas stay.
-func (view *clusterView) groupsToRemove(n int) (groups []raft.GroupID) {
-	type candidate struct {
-		id              raft.GroupID
-		missingReplicas int
-		nodes           []*nodeUse
-	}
-	config, pinned := view.state.Config(), make(map[raft.GroupID]bool)
-	for _, shard := range topology.FixedShards(&view.state.Holds, config.Pinned) {
-		pinned[config.Owners[shard]] = true
-	}
-	var remaining []candidate
-	for _, g := range topology.DataGroups(view.state) {
-		c := candidate{id: g.ID, missingReplicas: view.missingReplicas(g)}
-		for _, m := range g.Members {
-			if view.keepsReplicas(m.Node) {
-				c.nodes = append(c.nodes, view.nodeUse(m.Node))
-			}
-		}
-		if !g.Leaving && !pinned[g.ID] && len(topology.PlacementOf(view.state, g.ID).Pins) == 0 {
-			remaining = append(remaining, c)
-		}
-	}
-	removedWeight := make(map[*nodeUse]float64)
-	fullness := func(c candidate) (sum float64) {
-		for _, n := range c.nodes {
-			sum += n.fullness(-removedWeight[n])
-		}
-		return sum
-	}
-	for len(groups) < n && len(remaining) > 0 {
-		best := slices.MaxFunc(remaining, func(a, b candidate) int {
-			if a.missingReplicas != b.missingReplicas {
-				return cmp.Compare(a.missingReplicas, b.missingReplicas)
-			}
-			return cmp.Or(cmp.Compare(fullness(a), fullness(b)), cmp.Compare(a.id, b.id))
-		})
-		for _, n := range best.nodes {
-			removedWeight[n] += view.groupUse(best.id).replicaWeight
-		}
-		groups = append(groups, best.id)
-		remaining = slices.DeleteFunc(remaining, func(c candidate) bool { return c.id == best.id })
-	}
-	slices.Sort(groups)
-	return groups
 }
 
 // shardsText formats the number and the size of the moved shards.

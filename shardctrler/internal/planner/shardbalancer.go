@@ -46,6 +46,12 @@ func (group *balancedGroup) surplus() float64 { return group.weight - group.targ
 
 // newShardBalancer returns a shardBalancer with the shards as the config assigns them. The caller sets the targets.
 func (view *clusterView) newShardBalancer() *shardBalancer {
+	return view.shardBalancerFrom(view.state.Config().Owners)
+}
+
+// shardBalancerFrom is like newShardBalancer, but starts from the given owners. One that differs from the config
+// must be a serving group that has the shard.
+func (view *clusterView) shardBalancerFrom(owners []raft.GroupID) *shardBalancer {
 	d, config := &shardBalancer{layout: &view.layout}, view.state.Config()
 	d.mayMove = func(shardmap.ShardID, raft.GroupID, raft.GroupID) bool { return true }
 	d.onMove = func(shardmap.ShardID, raft.GroupID, raft.GroupID) {}
@@ -57,7 +63,10 @@ func (view *clusterView) newShardBalancer() *shardBalancer {
 		d.totalWeight += group.weight
 	}
 	fixed := topology.FixedShards(&view.state.Holds, config.Pinned)
-	for i, owner := range config.Owners {
+	for i, owner := range owners {
+		if assigned := config.Owners[i]; owner != assigned && groups[assigned] != nil {
+			d.withdraw(shardmap.ShardID(i), groups[owner], groups[assigned])
+		}
 		if _, isFixed := slices.BinarySearch(fixed, shardmap.ShardID(i)); !isFixed && groups[owner] != nil {
 			groups[owner].shards = append(groups[owner].shards, shardmap.ShardID(i))
 		}
@@ -152,4 +161,11 @@ func (d *shardBalancer) move(from, to *balancedGroup, i int) topology.Reassigned
 	from.hasGiven, to.hasTaken = true, true
 	d.assign(from.nodes, to.nodes, d.sizes.bytes[shard])
 	return topology.Reassigned{Shard: shard, To: to.id}
+}
+
+// withdraw takes back the move of a shard that the config has assigned to the group "to".
+func (d *shardBalancer) withdraw(shard shardmap.ShardID, from, to *balancedGroup) {
+	from.weight += d.sizes.weight(shard)
+	to.weight -= d.sizes.weight(shard)
+	d.assign(d.groupUse(from.id).nodes, d.groupUse(to.id).nodes, -d.sizes.bytes[shard])
 }

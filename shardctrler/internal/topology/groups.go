@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -158,18 +159,35 @@ func (d *draft) removeGroup(c RemoveGroup) (Left, error) {
 }
 
 // rebalance makes a config in which each group that is not being removed has an equal share of the shards, with the
-// fewest moves. Shards that are pinned to a group that leaves are no longer pinned.
+// fewest moves. Shards that are pinned to a group that leaves are no longer pinned. From feature level 8 on, the removal
+// of a group with shards moves only those that it serves, to the groups that have the fewest.
 func (d *draft) rebalance(reason string) { d.rebalanceFrom(d.ownersForNewConfig(), reason) }
 
 // rebalanceFrom is like rebalance, but starts from the given owners instead of those in the config.
 func (d *draft) rebalanceFrom(owners []raft.GroupID, reason string) {
-	groups := ServingGroups(&d.State)
+	groups, before := ServingGroups(&d.State), Owners(&d.State)
 	owners = d.earlierPins.fallBack(&d.State, owners, groups)
 	pinned := slices.DeleteFunc(slices.Clone(d.Config().Pinned), func(s shardmap.ShardID) bool {
 		return !slices.Contains(groups, owners[s])
 	})
-	d.addConfig(reason, BalanceShards(owners, pinned, groups), pinned)
+	staying := pinned
+	if isRemoval := len(shardsOfGroups(owners, groups)) < len(owners); isRemoval && d.Has(protocol.Level8) {
+		owners = OwnersInPlace(&d.State, owners, groups)
+		staying = shardsOfGroups(owners, groups)
+	}
+	d.addConfig(reason, BalanceShards(owners, staying, groups), pinned)
 	d.Configs[len(d.Configs)-1].Balancing = false
+	overruleMoves(d, before)
+}
+
+// shardsOfGroups returns the shards whose owners are among the groups, which must be sorted.
+func shardsOfGroups(owners, groups []raft.GroupID) (shards []shardmap.ShardID) {
+	for shard, owner := range owners {
+		if _, found := slices.BinarySearch(groups, owner); found {
+			shards = append(shards, shardmap.ShardID(shard))
+		}
+	}
+	return shards
 }
 
 // destroyGroup deletes a group.

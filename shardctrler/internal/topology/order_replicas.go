@@ -14,8 +14,8 @@ type Placement struct {
 	Group raft.GroupID
 	// Pins has at most one pin for each node, and at most one that is pending.
 	Pins []ReplicaPin
-	// Abandoned is the highest ID of a learner whose drain or order was undone. A learner up to this ID becomes a
-	// voter only if the group lacks one, or if a new order asks for it.
+	// Abandoned is the highest ID of a learner whose drain, order or setting was undone. A learner up to this ID
+	// becomes a voter only if the group lacks one, or if a new order asks for it.
 	Abandoned raft.ReplicaID
 	// Changed is the index of the entry that last changed the record. A change of the group's members that was planned
 	// earlier is refused. The planner does not read it, and scenes leave it out.
@@ -45,6 +45,13 @@ func (p Placement) Pending() (ReplicaPin, bool) {
 func (p Placement) abandoningLearners(g Group) Placement {
 	p.Abandoned = g.LastReplica
 	return p
+}
+
+// abandonLearners ends the copies of replicas that a former setting has caused. Those that a group needs go on.
+func abandonLearners(d *draft) {
+	for _, g := range DataGroups(&d.State) {
+		PlacementOf(&d.State, g.ID).abandoningLearners(g).store(d, Placement{})
+	}
 }
 
 // withoutPins returns the placement without the selected pins. It abandons the copy of a pending one.

@@ -51,10 +51,39 @@ func (d *draft) commitRebalance(o Operation, b Rebalance) error {
 		d.putGroup(g)
 		d.addOperationEvent(o, "remove-group", SubjectGroup(id), "its shards go to others")
 	}
+	before := Owners(&d.State)
 	d.addConfig(o.Reason, owners, d.Config().Pinned)
 	d.Configs[len(d.Configs)-1].Balancing = d.Has(protocol.Level6)
 	d.addOperationEvent(o, b.Kind(), "cluster", fmt.Sprintf("config %d: %s", d.Config().Num, o.Reason))
+	overruleMoves(d, before)
 	return nil
+}
+
+// overruleMoves cancels the running moves of the shards that a new config has reassigned. The argument before has the
+// owners of the previous config. Below feature level 8, these moves finish, and their shards then move again.
+func overruleMoves(d *draft, before []raft.GroupID) {
+	if !d.Has(protocol.Level8) {
+		return
+	}
+	owners := Owners(&d.State)
+	for _, m := range d.Moves {
+		if m.Active() && owners[m.Shard] != before[m.Shard] {
+			Reassigned{Shard: m.Shard, To: owners[m.Shard]}.overrule(d, m)
+		}
+	}
+}
+
+// OwnersInPlace returns a copy of the owners in which no shard leaves one of the remaining groups for a group that is
+// removed. The list of remaining groups must be sorted.
+func OwnersInPlace(s *State, owners, remaining []raft.GroupID) []raft.GroupID {
+	owners = slices.Clone(owners)
+	for shard, owner := range owners {
+		_, ownerRemains := slices.BinarySearch(remaining, owner)
+		if _, serverRemains := slices.BinarySearch(remaining, s.Shards[shard].Group); serverRemains && !ownerRemains {
+			owners[shard] = s.Shards[shard].Group
+		}
+	}
+	return owners
 }
 
 // checkRebalance validates a Rebalance, and returns the owners of the new config.

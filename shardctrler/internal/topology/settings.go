@@ -280,6 +280,10 @@ func (d *draft) applySet(c Set) error {
 	if c.Name == SettingVerifyEvery {
 		d.changeChecks().Since = d.Time
 	}
+	leavesZone := d.Policy.LeaderZone != "" && next.LeaderZone != d.Policy.LeaderZone
+	if d.Has(protocol.Level8) && (next.Replicas < d.Policy.Replicas || leavesZone) {
+		abandonLearners(d)
+	}
 	d.setPolicy(next, c.Name, "an operator")
 	if c.Name == SettingBalancing && next.Paused {
 		editHolds(d).withdrawBalancing()

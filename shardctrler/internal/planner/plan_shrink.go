@@ -1,0 +1,176 @@
+package planner
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// This file decides which groups are removed, and where their shards go. It looks at where the data is, and not at where
+// an earlier plan wants it. So a growth that is taken back costs only what it has copied.
+
+// filledShare is the fraction of the mean size from which a group counts as filled. Balancing tolerates no smaller groups.
+const filledShare = 1 - deadBand - shareTolerance
+
+// removableGroup is a group that may be removed.
+type removableGroup struct {
+	id raft.GroupID
+	// nodes are the nodes that keep their replicas of the group.
+	nodes []*nodeUse
+	// worth is the number of replicas that need no copy if the group stays. It is lower if the group is not filled.
+	worth float64
+}
+
+// undoGrowth removes groups if nodes are drained before their new groups are filled, and reports whether it has planned
+// that. Of the numbers of groups that suit the demand, it takes the one that leaves the most data where it is.
+func (p *planner) undoGrowth(d demand) bool {
+	serving, meanWeight := topology.ServingGroups(p.state), p.meanGroupWeight()
+	isUndone := func(id raft.GroupID) bool {
+		use := p.groupUse(id)
+		return use.servedWeight < filledShare*min(meanWeight, use.weight) && slices.ContainsFunc(use.nodes, p.isDraining)
+	}
+	if !slices.ContainsFunc(serving, isUndone) || !p.allHaveLeaders() {
+		return false
+	}
+	totalWeight, order := meanWeight*float64(len(serving)), p.groupsToRemove(len(serving)-d.nodes)
+	bestCount, bestWeight := 0, -1.0
+	for count := 0; count <= len(order); count++ {
+		if count > 0 {
+			serving = slices.DeleteFunc(serving, func(id raft.GroupID) bool { return id == order[count-1] })
+		}
+		if !p.suits(d, len(serving)) {
+			continue
+		}
+		if weight := p.weightInPlace(serving, totalWeight/float64(len(serving))); weight > bestWeight {
+			bestCount, bestWeight = count, weight
+		}
+	}
+	groups := len(topology.ServingGroups(p.state)) - bestCount
+	return p.removeGroups(order[:bestCount], fmt.Sprintf("nodes are drained before their groups are filled, and %v need only %d groups", d, groups))
+}
+
+// suits reports whether the planner would keep the given number of groups.
+func (view *clusterView) suits(d demand, groups int) bool {
+	if view.needsGroupPerShard(d, groups) {
+		return groups == d.shards
+	}
+	return d.wantedGroups(groups, int(view.state.Policy.Groups)) == groups
+}
+
+// meanGroupWeight returns the mean weight of the serving groups.
+func (view *clusterView) meanGroupWeight() (weight float64) {
+	serving := topology.ServingGroups(view.state)
+	for _, id := range serving {
+		weight += view.groupUse(id).weight
+	}
+	return weight / float64(len(serving))
+}
+
+// weightInPlace returns the weight of the replicas that need no copy if these groups remain, each with the given share.
+func (view *clusterView) weightInPlace(groups []raft.GroupID, share float64) (weight float64) {
+	for _, id := range groups {
+		g, _ := view.state.Group(id)
+		weight += min(share, view.groupUse(id).servedWeight) * float64(int(view.state.Policy.Replicas)-view.missingReplicas(g))
+	}
+	return weight
+}
+
+// groupsToRemove returns up to n groups to remove, the best choice first. It prefers those that lack replicas or shards,
+// because removing them saves copies, and then those on the fullest nodes. Groups with pinned shards or replicas stay.
+func (view *clusterView) groupsToRemove(n int) (groups []raft.GroupID) {
+	remaining, removedWeight := view.removableGroups(), make(map[*nodeUse]float64)
+	fullness := func(c removableGroup) (sum float64) {
+		for _, n := range c.nodes {
+			sum += n.fullness(-removedWeight[n])
+		}
+		return sum
+	}
+	for len(groups) < n && len(remaining) > 0 {
+		best := slices.MaxFunc(remaining, func(a, b removableGroup) int {
+			if a.worth != b.worth {
+				return cmp.Compare(b.worth, a.worth)
+			}
+			return cmp.Or(cmp.Compare(fullness(a), fullness(b)), cmp.Compare(a.id, b.id))
+		})
+		for _, n := range best.nodes {
+			removedWeight[n] += view.groupUse(best.id).replicaWeight
+		}
+		groups = append(groups, best.id)
+		remaining = slices.DeleteFunc(remaining, func(c removableGroup) bool { return c.id == best.id })
+	}
+	return groups
+}
+
+func (view *clusterView) removableGroups() (groups []removableGroup) {
+	config, pinned := view.state.Config(), make(map[raft.GroupID]bool)
+	for _, shard := range topology.FixedShards(&view.state.Holds, config.Pinned) {
+		pinned[config.Owners[shard]] = true
+	}
+	filledWeight := filledShare * view.meanGroupWeight()
+	for _, g := range topology.DataGroups(view.state) {
+		if g.Leaving || pinned[g.ID] || len(topology.PlacementOf(view.state, g.ID).Pins) > 0 {
+			continue
+		}
+		filled := min(1, view.groupUse(g.ID).servedWeight/filledWeight)
+		c := removableGroup{id: g.ID, worth: filled * float64(int(view.state.Policy.Replicas)-view.missingReplicas(g))}
+		for _, m := range g.Members {
+			if view.keepsReplicas(m.Node) {
+				c.nodes = append(c.nodes, view.nodeUse(m.Node))
+			}
+		}
+		groups = append(groups, c)
+	}
+	return groups
+}
+
+// removeGroups plans to remove groups and to give their shards to the others. It returns false if the disks have no
+// room for that.
+func (p *planner) removeGroups(groups []raft.GroupID, reason string) bool {
+	if len(groups) == 0 {
+		return false
+	}
+	groups = slices.Sorted(slices.Values(groups))
+	isRemoved := func(id raft.GroupID) bool {
+		_, found := slices.BinarySearch(groups, id)
+		return found
+	}
+	config, remaining := p.state.Config(), slices.DeleteFunc(topology.ServingGroups(p.state), isRemoved)
+	owners := topology.OwnersInPlace(p.state, config.Owners, remaining)
+	d := p.shardBalancerFrom(owners)
+	// The remaining groups grow in proportion, which reverses addGroups.
+	leastWeight, remainingWeight := filledShare*p.meanGroupWeight(), 0.0
+	for _, id := range remaining {
+		remainingWeight += max(leastWeight, p.groupUse(id).weight)
+	}
+	for _, group := range d.serving {
+		if group.isLeaving = isRemoved(group.id); group.isLeaving {
+			// With a negative target weight, the group always has the largest surplus, so the shardBalancer takes all
+			// its shards.
+			group.target, group.isFull = -d.totalWeight, true
+			continue
+		}
+		group.target = max(leastWeight, p.groupUse(group.id).weight) * d.totalWeight / remainingWeight
+		group.shards = nil
+	}
+	moved := p.gatherNeighbours(d.balance(len(p.state.Shards)))
+	if slices.ContainsFunc(d.serving, func(group *balancedGroup) bool { return group.isLeaving && len(group.shards) > 0 }) {
+		// Undo the shardBalancer's assignments.
+		p.layout = layoutOf(p.state, p.observed)
+		return false
+	}
+	for _, m := range moved {
+		owners[m.Shard] = m.To
+	}
+	b := topology.Rebalance{Config: config.Num, Remove: groups}
+	for i, owner := range owners {
+		if owner != config.Owners[i] {
+			b.Shards = append(b.Shards, topology.Reassigned{Shard: shardmap.ShardID(i), To: owner})
+		}
+	}
+	p.add(b, "%s: %d are removed, and the others get %s", reason, len(groups), p.shardsText(moved))
+	return true
+}
