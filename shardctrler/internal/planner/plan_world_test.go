@@ -420,7 +420,7 @@ func (w *planWorld) checkZones(p *planner, g topology.Group) {
 
 // For any sequence of node failures and orders, planning converges, and the replicas and shards end up where they
 // should be. No plan costs a group its quorum, and no replica ID is used twice.
-func TestPlansInAnyHistory(t *testing.T) {
+func TestPlansEndEven(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newPlanWorld(t)
 		for i := range rapid.IntRange(1, 40).Draw(t, "events") {

@@ -1,0 +1,150 @@
+package planner
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// This file judges by what the manual promises. It calls no rule of the planner.
+
+// checkKeepsCopies checks that a planned change leaves a group as many good copies as it has, or as it should have. A good
+// copy is a voter with all data on a node that runs, or that an operator has stopped for a maintenance.
+func (w *wideWorld) checkKeepsCopies(change topology.ChangeMembership, reason string) {
+	countGood := func(members []shardmap.Member) (n int) {
+		for _, m := range votersOf(members) {
+			if !w.hasData(change.Group, m) {
+				w.fail("replica %d of group %d is to vote before it has the data: %s", m.Replica, change.Group, reason)
+			}
+			if w.alive(m.Node) || topology.MaintenancesOf(w.state).Has(m.Node) {
+				n++
+			}
+		}
+		return n
+	}
+	before, wanted := w.members[change.Group], int(w.state.Policy.Replicas)
+	if change.Group == raft.ConfigGroup {
+		wanted = w.configVotersWanted()
+	}
+	if had, has := countGood(before), countGood(change.Members); has < min(had, wanted) {
+		w.fail("group %d goes from %d to %d good copies, and should have %d: it has %s; %s", change.Group, had, has, wanted, topology.MembersText(before), reason)
+	}
+	if !hasMajorityOf(change.Members, w.alive) {
+		w.fail("group %d is to lose its majority: it has %s; %s", change.Group, topology.MembersText(before), reason)
+	}
+}
+
+// usableNodes returns the nodes that run, and that no operator keeps from getting replicas.
+func (w *wideWorld) usableNodes() []raft.NodeID {
+	return w.nodesWhere(func(n topology.Node) bool {
+		return w.alive(n.ID) && !n.Drain && !topology.MaintenancesOf(w.state).Has(n.ID)
+	})
+}
+
+// freeNodes returns the usable nodes that have no replica of a group.
+func (w *wideWorld) freeNodes(g topology.Group) []raft.NodeID {
+	return slices.DeleteFunc(w.usableNodes(), func(id raft.NodeID) bool { return topology.HasMember(g, id) })
+}
+
+// configVotersWanted returns the fewest voters that the config group should have.
+func (w *wideWorld) configVotersWanted() int { return topology.Choose(len(w.usableNodes()) >= 3, 3, 1) }
+
+// unreachedGoals describes how the cluster differs from what its orders and settings ask for.
+func (w *wideWorld) unreachedGoals() (goals []string) {
+	add := func(format string, args ...any) { goals = append(goals, fmt.Sprintf(format, args...)) }
+	s := w.state
+	if len(s.Configs) == 0 {
+		add("there are no groups")
+	}
+	for shard, owner := range topology.Owners(s) {
+		if group := s.Shards[shard].Group; group != owner {
+			add("shard %d is in group %d instead of %d", shard, group, owner)
+		}
+	}
+	if n := len(s.MovingShards()) + len(s.Operations) + len(s.Doubts); n > 0 {
+		add("%d moves, operations or recoveries have not ended", n)
+	}
+	for _, g := range s.Groups {
+		if goal := w.unreachedGoalOf(g); goal != "" {
+			add("group %d (%s) %s", g.ID, topology.MembersText(g.Members), goal)
+		}
+	}
+	return goals
+}
+
+func (w *wideWorld) unreachedGoalOf(g topology.Group) string {
+	for _, m := range g.Members {
+		switch {
+		case w.node(m.Node).Drain:
+			return fmt.Sprintf("is on the drained node %d", m.Node)
+		case !w.alive(m.Node):
+			return fmt.Sprintf("is on node %d, which does not run", m.Node)
+		case m.Learner:
+			return "has a learner"
+		}
+	}
+	_, isMoving := topology.PlacementOf(w.state, g.ID).Pending()
+	switch zone := w.state.Policy.LeaderZone; {
+	case g.Leaving || !g.Born:
+		return "is being removed or created"
+	case isMoving:
+		return "has not moved its replica"
+	case w.couldSpreadFurther(g):
+		return "could be spread over more zones"
+	case g.ID == raft.ConfigGroup:
+		return topology.Choose(len(g.Members) < w.configVotersWanted(), "has too few voters", "")
+	case len(g.Members) != int(w.state.Policy.Replicas):
+		return fmt.Sprintf("should have %d replicas", w.state.Policy.Replicas)
+	case zone != "" && w.node(w.leader(g.ID)).Zone != zone:
+		return "is not led in the leader-zone"
+	case len(topology.MaintenancesOf(w.state)) == 0 && w.leader(g.ID) != g.Preferred:
+		return fmt.Sprintf("is not led by node %d", g.Preferred)
+	}
+	return ""
+}
+
+// couldSpreadFurther reports whether a replica could move to a node with ample room, in a zone that has two fewer. The manual
+// promises that only if all nodes have a zone.
+func (w *wideWorld) couldSpreadFurther(g topology.Group) bool {
+	if len(w.nodesWhere(func(n topology.Node) bool { return n.Zone == "" })) > 0 {
+		return false
+	}
+	inZone, most := make(map[string]int), 0
+	for _, m := range g.Members {
+		inZone[w.node(m.Node).Zone]++
+		most = max(most, inZone[w.node(m.Node).Zone])
+	}
+	return slices.ContainsFunc(w.freeNodes(g), func(id raft.NodeID) bool {
+		return inZone[w.node(id).Zone]+2 <= most && w.fillWith(id, w.sizeOf(g.ID)) < 0.8
+	})
+}
+
+// sizeOf returns the size of a group now or after its moves, whichever is more.
+func (w *wideWorld) sizeOf(id raft.GroupID) int64 {
+	assigned := int64(0)
+	for shard, owner := range topology.Owners(w.state) {
+		if owner == id {
+			assigned += w.shardBytes[shard]
+		}
+	}
+	return max(assigned, w.groupBytes()[id])
+}
+
+// fillWith returns how full a disk would be with further bytes, and with the rest of the copies that have begun.
+func (w *wideWorld) fillWith(id raft.NodeID, bytes int64) float64 {
+	bytes += w.usedBytes()[id]
+	for _, g := range w.state.Groups {
+		if slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == id && m.Learner }) {
+			bytes += w.groupBytes()[g.ID]
+		}
+	}
+	for _, m := range w.state.MovingShards() {
+		if to, _ := w.state.Group(m.To); topology.HasMember(to, id) {
+			bytes += w.shardBytes[m.Shard]
+		}
+	}
+	return float64(bytes) / float64(w.hardware(id).Disk.Total)
+}
