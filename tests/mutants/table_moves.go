@@ -269,7 +269,7 @@ func moveMutants() []*mutant {
 			name:    "decision-recorded-without-its-observations",
 			breaks:  "a recorded decision gives the same result when it is repeated",
 			changes: in("shardctrler/internal/topology/decision.go", "packScene(s, o.withoutUnusedLoads(planned))", "packScene(s, Observed{})"),
-			killers: byRapid(planner, "TestPlansInAnyHistory"),
+			killers: byRapid(planner, "TestPlansEndEven"),
 		},
 		{
 			name:    "loads-taken-from-former-owners",
@@ -287,7 +287,7 @@ func moveMutants() []*mutant {
 			name:    "replica-id-reused",
 			breaks:  "a replica id is never reused",
 			changes: in("shardctrler/internal/topology/members.go", "\t\tg.LastReplica++\n\t\tmembers[i].Replica = g.LastReplica\n", "\t\tmembers[i].Replica = 1\n\t\tfor range assigned {\n\t\t\tmembers[i].Replica++\n\t\t}\n"),
-			killers: byRapid(planner, "TestPlansInAnyHistory"),
+			killers: byRapid(planner, "TestPlansEndEven"),
 		},
 		{
 			name:    "learners-not-waited-for",

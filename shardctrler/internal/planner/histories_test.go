@@ -15,8 +15,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
+// historiesDefault histories take a few seconds, and have every kind of order.
+const historiesDefault = 120
+
 var (
-	historiesFlag    = flag.Uint64("histories", 200, "how many histories TestPlansInAnyHistory plays")
+	historiesFlag    = flag.Uint64("histories", historiesDefault, "how many histories TestPlansInAnyHistory plays")
 	firstHistoryFlag = flag.Uint64("first-history", 0, "the seed of the first of them")
 )
 
@@ -42,7 +45,7 @@ func playHistories(t *testing.T, first, count uint64) {
 		w, v = h.shortened(v).play()
 		t.Errorf("history %d: %s\nReplay it with -first-history=%[1]d -histories=1. Without the needless events, it is:\n%[3]s", seed, v.text, w.story())
 	}
-	if count < 200 || t.Failed() {
+	if count < historiesDefault || t.Failed() {
 		return
 	}
 	for _, kind := range orderKinds(t) {

@@ -20,7 +20,7 @@ import (
 
 func TestLongAConfigGroupThatWentBack(t *testing.T)      { TestAConfigGroupThatWentBack(t) }
 func TestLongGroupsArePlacedWell(t *testing.T)           { TestGroupsArePlacedWell(t) }
-func TestLongPlansInAnyHistory(t *testing.T)             { TestPlansInAnyHistory(t) }
+func TestLongPlansEndEven(t *testing.T)                  { TestPlansEndEven(t) }
 func TestLongForesee(t *testing.T)                       { TestForesee(t) }
 func TestLongAddingANodeCopiesNothingTwice(t *testing.T) { TestAddingANodeCopiesNothingTwice(t) }
 
@@ -62,6 +62,8 @@ func TestLongClustersOfAnySizeAreEven(t *testing.T) {
 		f.checkEven(fmt.Sprint("down to ", n, " nodes"))
 	}
 }
+
+func TestLongPlansInAnyHistory(t *testing.T) { playHistories(t, 0, 2000) }
 
 func TestLongTheQueueInAnyHistory(t *testing.T) { queueInHistories(t, 0, 500) }
 

@@ -261,13 +261,28 @@ func (view *clusterView) wantedSize(g topology.Group, voters []topology.Observed
 	if keptVoters+freeNodes >= len(voters) {
 		return len(voters)
 	}
-	size := keptVoters
+	// If all voters leave, one free node is enough to end their drain.
+	size := max(keptVoters, min(freeNodes, 1))
+	if keptVoters+view.countFreeWhenBack(voters) >= ConfigReplicasMin && len(voters) >= ConfigReplicasMin {
+		// The restart of a free node must not leave the group unable to survive a failure.
+		size = max(size, ConfigReplicasMin)
+	}
 	for _, s := range configSizes {
 		if s <= keptVoters+freeNodes {
 			size = max(size, s)
 		}
 	}
 	return size
+}
+
+// countFreeWhenBack counts the nodes that could join these voters, including those that are away but not given up.
+func (view *clusterView) countFreeWhenBack(voters []topology.ObservedMember) (n int) {
+	for _, node := range view.state.Nodes {
+		if view.keepsReplicas(node.ID) && !slices.ContainsFunc(voters, func(m topology.ObservedMember) bool { return m.Node == node.ID }) {
+			n++
+		}
+	}
+	return n
 }
 
 // planRepair plans the next step for a group that has too few healthy voters. The argument kept holds the healthy

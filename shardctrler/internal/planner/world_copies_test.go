@@ -197,6 +197,9 @@ func (w *wideWorld) carryOutOne(o topology.Operation) bool {
 		w.changeMembership(o.ID, b)
 	case topology.Settle:
 		w.mustApply(w.shardsReport(o.ID, id))
+		// It stays pending while the group has moves.
+		_, isPending := w.state.Operation(o.ID)
+		return !isPending
 	case topology.TransferLeader:
 		if w.alive(b.To) {
 			w.leaders[id] = b.To

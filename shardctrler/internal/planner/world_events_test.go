@@ -103,8 +103,11 @@ func (w *wideWorld) drawEvent(seed uint64) {
 		w.step(worldStep)
 		w.step(worldStep)
 		w.step(oneOf(w.rng, time.Minute, 6*time.Minute, 2*time.Hour))
-	default:
+	case w.rng.IntN(2) == 0:
 		w.runWhileBusy()
+	default:
+		w.rest()
+		w.checkRest()
 	}
 }
 

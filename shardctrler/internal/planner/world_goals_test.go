@@ -3,7 +3,9 @@ package planner
 import (
 	"fmt"
 	"slices"
+	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -29,7 +31,15 @@ func (w *wideWorld) checkKeepsCopies(change topology.ChangeMembership, reason st
 	if change.Group == raft.ConfigGroup {
 		wanted = w.configVotersWanted()
 	}
-	if had, has := countGood(before), countGood(change.Members); has < min(had, wanted) {
+	had, has := countGood(before), countGood(change.Members)
+	dropsUsableVoter := slices.ContainsFunc(votersOf(before), func(m shardmap.Member) bool {
+		return slices.Contains(w.usableNodes(), m.Node) && !topology.HasMember(topology.Group{Members: change.Members}, m.Node)
+	})
+	if !dropsUsableVoter {
+		// A drain need not wait for the voters that have failed. Those explain the missing copies.
+		wanted -= len(votersOf(change.Members)) - has
+	}
+	if has < min(had, wanted) {
 		w.fail("group %d goes from %d to %d good copies, and should have %d: it has %s; %s", change.Group, had, has, wanted, topology.MembersText(before), reason)
 	}
 	if !hasMajorityOf(change.Members, w.alive) {
@@ -49,6 +59,11 @@ func (w *wideWorld) freeNodes(g topology.Group) []raft.NodeID {
 	return slices.DeleteFunc(w.usableNodes(), func(id raft.NodeID) bool { return topology.HasMember(g, id) })
 }
 
+// isOverdue reports whether a node has been down for so many times replace-after, and is not in maintenance.
+func (w *wideWorld) isOverdue(id raft.NodeID, times time.Duration) bool {
+	return !w.alive(id) && !topology.MaintenancesOf(w.state).Has(id) && w.now-w.downSince[id] > times*topology.ReplaceAfter(w.state.Policy)+time.Hour
+}
+
 // configVotersWanted returns the fewest voters that the config group should have.
 func (w *wideWorld) configVotersWanted() int { return topology.Choose(len(w.usableNodes()) >= 3, 3, 1) }
 
@@ -66,6 +81,13 @@ func (w *wideWorld) unreachedGoals() (goals []string) {
 	}
 	if n := len(s.MovingShards()) + len(s.Operations) + len(s.Doubts); n > 0 {
 		add("%d moves, operations or recoveries have not ended", n)
+	}
+	for _, a := range w.applicants {
+		// Below level 8, the refusal tells the operator to remove the node that has the name.
+		old := w.nodesWhere(func(n topology.Node) bool { return n.Name == a.Name })
+		if s.Has(protocol.Level8) && (len(old) == 0 || w.isOverdue(old[0], 1)) {
+			w.fail("%s has lost its disk, and cannot join", a.Name)
+		}
 	}
 	for _, g := range s.Groups {
 		if goal := w.unreachedGoalOf(g); goal != "" {

@@ -4,7 +4,9 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -25,24 +27,50 @@ func (w *wideWorld) finish() {
 	const obstaclesMax = 40
 	for range obstaclesMax {
 		w.rest()
-		goals := w.unreachedGoals()
-		if len(goals) == 0 {
+		obstacles := w.checkRest()
+		if len(obstacles) == 0 {
 			return
 		}
-		obstacles := w.namedObstacles()
-		if len(obstacles) == 0 {
-			w.fail("the planner names no obstacle, but %s; its outlook is %+v", goals[0], LookAhead(w.state, w.observe()))
-		}
-		for _, o := range obstacles {
-			if !o.isTrue {
-				w.fail("the obstacle %q is not true; %s", o.text, goals[0])
-			}
-		}
 		o := oneOf(w.rng, obstacles...)
-		w.note("%s: an operator removes the obstacle %q", goals[0], o.text)
+		w.note("an operator removes the obstacle %q", o.text)
 		o.remove()
 	}
 	w.fail("after %d obstacles were removed, %s", obstaclesMax, w.unreachedGoals())
+}
+
+// checkRest checks what the planner says of a cluster at rest. It returns the obstacles, or none if all goals are reached.
+func (w *wideWorld) checkRest() []namedObstacle {
+	goals, obstacles := w.unreachedGoals(), w.namedObstacles()
+	w.checkStalls(goals)
+	for _, o := range obstacles {
+		if !o.isTrue {
+			w.fail("the obstacle %q is not true; unreached: %v", o.text, goals)
+		}
+	}
+	if len(obstacles) > 0 {
+		return obstacles
+	}
+	if outlook := LookAhead(w.state, w.observe()); len(goals) > 0 {
+		w.fail("the planner names no obstacle, but %s; its outlook is %+v", goals[0], outlook.Obstacles)
+	} else if !outlook.IsBalanced() {
+		w.fail("all goals are reached, but a wait for balance would not end: %+v", outlook.Obstacles)
+	}
+	return nil
+}
+
+// checkStalls checks the warnings of a cluster at rest: each names a cause, and there is none if all goals are reached.
+func (w *wideWorld) checkStalls(goals []string) {
+	var watch StallWatch
+	in := StallInput{Now: time.UnixMilli(w.clock()), State: w.state, Observed: w.observe()}
+	watch.Update(in)
+	in.Now = in.Now.Add(StallAfter)
+	for _, stall := range watch.Update(in) {
+		if text := StallWarnings([]Stall{stall}, nil)[0]; len(goals) == 0 {
+			w.fail("all goals are reached, but %s", text)
+		} else if stall.Cause.String() == "" {
+			w.fail("a warning names no obstacle: %s", text)
+		}
+	}
 }
 
 // namedObstacles returns the obstacles in the planner's queue, outlook and warnings. Those that only say that work is under way
@@ -81,6 +109,8 @@ func (w *wideWorld) obstacleOfCopy(c Copy) namedObstacle {
 		return namedObstacle{isTrue: len(w.freeNodes(g)) == 0, remove: w.addNodeIn(w.drawZone())}
 	case c.Wait == WaitsForMajority:
 		return w.lostMajority(c.WaitGroup)
+	case c.Wait == WaitsForUpgrade:
+		return w.fullGroups(g)
 	}
 	return namedObstacle{}
 }
@@ -101,7 +131,8 @@ func (w *wideWorld) obstacleOfCause(cause string) namedObstacle {
 		lacksNode := func(g topology.Group) bool { return w.unreachedGoalOf(g) != "" && len(w.freeNodes(g)) == 0 }
 		return namedObstacle{isTrue: slices.ContainsFunc(s.Groups, lacksNode), remove: w.addNodeIn(w.drawZone())}
 	case "down", "too-many-down":
-		return w.downNodes(func(id raft.NodeID) bool { return topology.ReplicasAt(s, id) > 0 })
+		times := topology.Choose[time.Duration](cause == "down", 1, 12)
+		return w.downNodes(func(id raft.NodeID) bool { return topology.ReplicasAt(s, id) > 0 && !w.isOverdue(id, times) })
 	case "leaders":
 		i := slices.IndexFunc(s.Groups, func(g topology.Group) bool { return w.leader(g.ID) == 0 })
 		return w.lostMajority(s.Groups[max(0, i)].ID)
@@ -127,6 +158,8 @@ func (w *wideWorld) obstacleOfWarning(text string) namedObstacle {
 		largest = max(largest, w.sizeOf(g.ID))
 	}
 	switch {
+	case says("members below feature level 8"):
+		return w.fullGroups(s.Groups...)
 	case says("no node of that zone"):
 		return namedObstacle{isTrue: len(inLeaderZone) == 0, remove: w.addNodeIn(s.Policy.LeaderZone)}
 	case says("balancing is off"):
@@ -197,6 +230,12 @@ func (w *wideWorld) lostMajority(group raft.GroupID) namedObstacle {
 	})
 	o.isTrue = w.leader(group) == 0
 	return o
+}
+
+// fullGroups is true if one of the groups has nine voters, and no room for a tenth member.
+func (w *wideWorld) fullGroups(groups ...topology.Group) namedObstacle {
+	hasNine := slices.ContainsFunc(groups, func(g topology.Group) bool { return len(votersOf(g.Members)) == 9 })
+	return namedObstacle{isTrue: hasNine && !w.state.Has(protocol.Level8), remove: w.ordering(topology.RaiseLevel{Level: protocol.Level8, Nodes: w.allNodes()})}
 }
 
 func (w *wideWorld) addNodeIn(zone string) func() {

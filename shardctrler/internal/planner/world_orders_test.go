@@ -104,8 +104,9 @@ func (w *wideWorld) drawDuration() time.Duration {
 
 func (w *wideWorld) drawDrain() givenOrder {
 	all := w.nodesWhere(func(n topology.Node) bool { return n.State != shardmap.NodeDown })
-	half := max(1, len(all)/2)
-	nodes := oneOf(w.rng, someOf(w.rng, all), someOf(w.rng, all), all[:half], all[len(all)-half:])
+	// These are the most nodes whose drain is accepted.
+	most := max(1, len(all)-int(w.state.Policy.Replicas))
+	nodes := oneOf(w.rng, someOf(w.rng, all), someOf(w.rng, all), all[:most], all[len(all)-most:], all[:max(1, len(all)/2)])
 	if len(nodes) == 1 && w.rng.IntN(2) == 0 {
 		return undoneBy(topology.DrainNode{Node: nodes[0]}, topology.DrainNode{Node: nodes[0], Back: true})
 	}

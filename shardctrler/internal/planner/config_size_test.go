@@ -1,0 +1,49 @@
+package planner
+
+import (
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+)
+
+// newPlainWorld returns a world at rest whose nodes are alike, with a fixed number of groups.
+func newPlainWorld(t *testing.T, nodes int, zones string, replicas, groups uint64) *wideWorld {
+	w := newWideWorld(t.Fatalf, 1, worldSpec{
+		init:  topology.Init{Level: protocol.Level8, Shards: 32, Replicas: replicas, Groups: groups},
+		nodes: machines(nodes, zones, 4, 100*gb), dataBytes: 10 * gb,
+	})
+	w.bringUp()
+	w.rest()
+	return w
+}
+
+func (w *wideWorld) mustOrder(orders ...topology.Command) { w.ordering(orders...)() }
+
+// mustReachGoals checks that the cluster reaches its goals without an operator.
+func (w *wideWorld) mustReachGoals() {
+	w.rest()
+	if goals := w.unreachedGoals(); len(goals) > 0 {
+		w.fail("%v\n%s", goals, w.story())
+	}
+}
+
+func TestTheConfigGroupIsDrainedToASingleNewNode(t *testing.T) {
+	w := newPlainWorld(t, 3, "a", 1 /* replicas */, 3 /* groups */)
+	w.join(machines(1, "a", 4, 100*gb)...)
+	w.mustOrder(topology.DrainNodes{Nodes: []raft.NodeID{1, 2, 3}})
+	w.mustReachGoals()
+}
+
+func TestTheConfigGroupDoesNotShrinkWhileAFreeNodeRestarts(t *testing.T) {
+	w := newPlainWorld(t, 4, "a", 1 /* replicas */, 3 /* groups */)
+	w.stop(4)
+	w.mustOrder(topology.DrainNode{Node: 2})
+	w.runWhileBusy()
+	if voters := votersOf(w.members[raft.ConfigGroup]); len(voters) != 3 {
+		t.Fatalf("the config group has the voters %s, want three", topology.MembersText(voters))
+	}
+	w.restart(4)
+	w.mustReachGoals()
+}
