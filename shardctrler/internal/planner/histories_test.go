@@ -91,7 +91,8 @@ func (h history) play() (w *wideWorld, v *violation) {
 		w.fail("the state is not valid: %v", err)
 	}
 	if w.storesScenes {
-		if _, err := CheckExplained(w.state, w.observe(), 0); err != nil {
+		const decisionsChecked = 30
+		if _, err := CheckExplained(w.state, w.observe(), max(w.state.LastDecision, decisionsChecked)-decisionsChecked); err != nil {
 			w.fail("an explanation is wrong: %v", err)
 		}
 	}

@@ -185,7 +185,7 @@ func (l *lookout) checkCopies() {
 	var firstForReason []Copy
 	counts := make(map[Wait]int)
 	running, inLine := 0, 0
-	for _, c := range l.Copies {
+	for _, c := range slices.Concat(l.view.blockedConfigOrder(), l.Copies) {
 		switch {
 		case c.Wait == Runs:
 			running++

@@ -72,6 +72,17 @@ func (r replicaSet) blockerOf(view *clusterView, pin topology.ReplicaPin) blocke
 	return view.limitOfMembers(r.group, len(r.voters), 0)
 }
 
+// blockedConfigOrder returns the ordered move of a replica of the config group if it waits for its target, and otherwise
+// nothing. The queue omits that copy.
+func (view *clusterView) blockedConfigOrder() []Copy {
+	pin, isPending := topology.PlacementOf(view.state, raft.ConfigGroup).Pending()
+	if !isPending || view.isLive(pin.Node) {
+		return nil
+	}
+	wait := topology.Choose(topology.MaintenancesOf(view.state).Has(pin.Node), WaitsForMaintenance, WaitsForNode)
+	return []Copy{{Urgency: UrgencyOrder, Group: raft.ConfigGroup, Node: pin.Node, Wait: wait, WaitNode: pin.Node}}
+}
+
 func (r replicaSet) keptWithout(node raft.NodeID) []topology.ObservedMember {
 	return slices.DeleteFunc(slices.Clone(r.kept), func(m topology.ObservedMember) bool { return m.Node == node })
 }

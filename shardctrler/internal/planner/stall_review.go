@@ -26,7 +26,7 @@ type stallReview struct {
 func newStallReview(in StallInput, w *StallWatch) *stallReview {
 	r := &stallReview{StallInput: in, watch: w, view: &newPlanner(in.State, in.Observed).clusterView, copies: make(map[GoalKey][]Copy),
 		nodeAdvancedAt: make(map[raft.NodeID]time.Time)}
-	for _, c := range Queue(in.State, in.Observed) {
+	for _, c := range slices.Concat(r.view.blockedConfigOrder(), Queue(in.State, in.Observed)) {
 		if c.Kind == ShardCopy || !c.Ending {
 			r.copies[GoalOf(c)] = append(r.copies[GoalOf(c)], c)
 		}

@@ -133,6 +133,11 @@ func (w *wideWorld) obstacleOfCause(cause string) namedObstacle {
 	case "down", "too-many-down":
 		times := topology.Choose[time.Duration](cause == "down", 1, 12)
 		return w.downNodes(func(id raft.NodeID) bool { return topology.ReplicasAt(s, id) > 0 && !w.isOverdue(id, times) })
+	case fmt.Sprint("wait-", int(WaitsForNode)):
+		// The queue has all other copies.
+		if pin, isPending := topology.PlacementOf(s, raft.ConfigGroup).Pending(); isPending && !w.alive(pin.Node) {
+			return w.downNodes(func(id raft.NodeID) bool { return id == pin.Node })
+		}
 	case "leaders":
 		i := slices.IndexFunc(s.Groups, func(g topology.Group) bool { return w.leader(g.ID) == 0 })
 		return w.lostMajority(s.Groups[max(0, i)].ID)

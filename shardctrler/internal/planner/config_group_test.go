@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
@@ -46,4 +47,16 @@ func TestTheConfigGroupDoesNotShrinkWhileAFreeNodeRestarts(t *testing.T) {
 	}
 	w.restart(4)
 	w.mustReachGoals()
+}
+
+func TestAnOrderOnTheConfigGroupSaysThatItWaitsForItsTarget(t *testing.T) {
+	w := newPlainWorld(t, 6, "a", 1 /* replicas */, 1 /* groups */)
+	g, _ := w.state.Group(raft.ConfigGroup)
+	target := w.freeNodes(g)[0]
+	w.mustOrder(topology.MoveReplica{Group: g.ID, From: g.Members[1].Node, To: target})
+	w.stop(target)
+	w.rest()
+	if obstacles := w.checkRest(); len(obstacles) != 1 || !strings.Contains(obstacles[0].text, "to respond") {
+		t.Fatalf("the obstacles are %+v, want the node that is down", obstacles)
+	}
 }
