@@ -30,7 +30,7 @@ type setting struct {
 
 func allSettings() []setting {
 	return []setting{
-		{topology.SettingReplicas, "replicas of each group", "an odd number from 1 to 7", parseReplicas},
+		{topology.SettingReplicas, "replicas of each group", "an odd number from 1 to 9", parseReplicas},
 		{topology.SettingGroups, "auto: the cluster adds and removes groups", "auto or fixed", parseEither("auto", "fixed")},
 		{topology.SettingCopyRate, "bytes a second with which a node copies replicas, and shards", "a size such as 64MiB, or default", parseRate},
 		{topology.SettingReplaceAfter, "how long a node is down before its replicas are rebuilt", "a time such as 90s or 1h", parseTime},

@@ -255,7 +255,7 @@ func combineReports(m *shardmap.Map, reports []nodeResponse, groups []*flotillav
 	}
 	s.Replicas = groupReplicas(m, reports)
 	addBytes(s.Nodes, groups)
-	addAbsences(s.Nodes, reports)
+	addAbsences(s, reports)
 	addMaintenances(s.Nodes, reports)
 	// Lost shards are taken from the leader's report below.
 	_, plannerWaits = splitLostShards(plannerWaits)
@@ -362,13 +362,22 @@ func nodeStatus(n shardmap.Node, r *flotillav1.NodeReport) *flotillav1.NodeStatu
 		Protocol: max(protocol.Lowest, r.Protocol), Level: max(protocol.Lowest, r.Level), DiskFree: r.DiskFree, DiskTotal: r.DiskTotal, Cores: r.Cores}
 }
 
-// addAbsences sets, for each unresponsive node, since when it has been down and when its replicas will be replaced.
-func addAbsences(nodes []*flotillav1.NodeStatus, reports []nodeResponse) {
+// addAbsences sets, for each unresponsive node, since when it has been down and when its replicas will be replaced. Only
+// the leader of the config group can tell the latter, because it plans the repair, and releases differ in their rules.
+func addAbsences(s *flotillav1.ClusterStatus, reports []nodeResponse) {
+	var leader uint64
+	if len(s.Groups) > 0 && s.Groups[0].Id == uint64(raft.ConfigGroup) {
+		leader = s.Groups[0].LeaderNode
+	}
 	for _, r := range reports {
 		for _, a := range r.report.GetAbsences() {
-			for _, n := range nodes {
-				if n.Node.Id == a.NodeId && n.Replicas < 0 {
-					n.DownSinceMs, n.ReplacedAtMs = a.SinceMs, a.ReplacedAtMs
+			for _, n := range s.Nodes {
+				if n.Node.Id != a.NodeId || n.Replicas >= 0 {
+					continue
+				}
+				n.DownSinceMs = a.SinceMs
+				if r.report.NodeId == leader {
+					n.ReplacedAtMs = a.ReplacedAtMs
 				}
 			}
 		}

@@ -30,9 +30,21 @@ func maintenanceMutants() []*mutant {
 		},
 		{
 			name:    "maintenance-stops-all-repairs",
-			breaks:  "a node in maintenance does not count toward the third of the nodes that stops repairs",
+			breaks:  "a node in maintenance does not count toward the third of the nodes that delays repairs",
 			changes: in(topology+"/absences.go", " || s.maintenances.Has(n.ID)", ""),
 			killers: by("./"+planner, "TestMaintenanceDelaysNoOtherRepair"),
+		},
+		{
+			name:    "a-lost-zone-is-never-repaired",
+			breaks:  "nodes are replaced in the end, even if more than a third of them are down",
+			changes: in(planner+"/outage.go", "		return topology.OutageWait(view.state.Policy)", "		return 1 << 62"),
+			killers: by("./"+planner, "TestALostZoneIsRepairedLate"),
+		},
+		{
+			name:    "a-group-gets-too-many-learners",
+			breaks:  "a group gets only as many learners as the log accepts",
+			changes: in(planner+"/member_limit.go", "max(0, topology.MembersMax(s)-members)", "topology.MembersMax(s)"),
+			killers: by("./"+planner, "TestAllNodesAreReplacedInRounds"),
 		},
 		{
 			name:    "maintenance-shrinks-the-config-group",

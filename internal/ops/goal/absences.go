@@ -45,5 +45,15 @@ func (a *absences) update(f Facts, now time.Time) (awaited string) {
 		}
 	}
 	a.since = since
-	return cmp.Or(awaited, strings.Join(report.MaintenanceTexts(f.Status), "; "))
+	return cmp.Or(awaited, strings.Join(report.MaintenanceTexts(f.Status), "; "), plannedRepair(f))
+}
+
+// plannedRepair says when a repair begins that has yet to. After a large outage, that is long after replace-after.
+func plannedRepair(f Facts) string {
+	for _, n := range f.Status.GetNodes() {
+		if begin := report.RepairBegin(f.Status, n); begin != "" {
+			return fmt.Sprintf("node %s is down, and its repair begins at %s", n.Node.GetName(), begin)
+		}
+	}
+	return ""
 }

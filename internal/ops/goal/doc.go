@@ -9,5 +9,5 @@
 //     stand still, and a dry run of the planner that does not end at the goal.
 //
 // A pause with an end is no obstacle. Neither is anything while a node has been down for less than the setting
-// replace-after. Both end by themselves, so the wait only mentions them.
+// replace-after, or its repair has yet to begin. These end by themselves, so the wait only mentions them.
 package goal

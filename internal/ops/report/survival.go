@@ -130,6 +130,8 @@ type statusIndex struct {
 	notReady map[uint64]string
 	// inMaintenance contains the nodes in maintenance.
 	inMaintenance map[uint64]bool
+	// repairAt has the result of RepairBegin for the nodes whose repair has yet to begin.
+	repairAt map[uint64]string
 }
 
 func newStatusIndex(s *flotillav1.ClusterStatus) *statusIndex {
@@ -139,6 +141,7 @@ func newStatusIndex(s *flotillav1.ClusterStatus) *statusIndex {
 	c.hasLeader = make(map[uint64]bool, len(s.GetGroups()))
 	c.notReady = make(map[uint64]string)
 	c.inMaintenance = make(map[uint64]bool)
+	c.repairAt = make(map[uint64]string)
 	for _, g := range s.GetGroups() {
 		c.hasLeader[g.Id] = g.LeaderNode != 0
 		for _, r := range g.Replicas {
@@ -151,6 +154,9 @@ func newStatusIndex(s *flotillav1.ClusterStatus) *statusIndex {
 		c.nodes[n.Node.GetId()] = n.Node
 		c.notReady[n.Node.GetId()] = c.notReadyReason(n)
 		c.inMaintenance[n.Node.GetId()] = n.MaintenanceUntilMs != 0
+		if begin := RepairBegin(s, n); begin != "" {
+			c.repairAt[n.Node.GetId()] = begin
+		}
 		if n.Node.GetState() != "removed" && n.Node.GetZone() != "" {
 			c.zones[n.Node.GetZone()] = true
 		}
@@ -235,9 +241,21 @@ func (c *statusIndex) isEmpty(g *flotillav1.GroupStatus) bool {
 // IsServing reports whether a node is up or draining.
 func IsServing(n *flotillav1.Node) bool { return n.GetState() == "up" || n.GetState() == "draining" }
 
+// RepairBegin returns when the cluster will begin to replace a node that is down, in RFC 3339 format. It returns "" if that
+// time has passed, or if no repair is planned.
+func RepairBegin(s *flotillav1.ClusterStatus, n *flotillav1.NodeStatus) string {
+	if now := s.GetHealth().GetNowMs(); now == 0 || n.GetReplacedAtMs() <= now {
+		return ""
+	}
+	return timeText(n.ReplacedAtMs)
+}
+
+// fullReplicas is the number of replicas that leaves no room for a learner below feature level 8.
+const fullReplicas = 9
+
 // remedy tells the operator how a group gets its missing copies.
 func (c *statusIndex) remedy(g *flotillav1.GroupStatus, missingNodes int) string {
-	var down, maintained, behind, damaged []string
+	var down, maintained, behind, damaged, repairTimes []string
 	for _, r := range g.Replicas {
 		switch node := c.nodes[r.NodeId]; {
 		case r.Role == "learner" || c.isHealthy(g, r):
@@ -245,6 +263,7 @@ func (c *statusIndex) remedy(g *flotillav1.GroupStatus, missingNodes int) string
 			maintained = append(maintained, NodeText(c.status, r.NodeId))
 		case node.GetState() == "down":
 			down = append(down, NodeText(c.status, r.NodeId))
+			repairTimes = append(repairTimes, c.repairAt[r.NodeId])
 		case r.Damaged:
 			damaged = append(damaged, NodeText(c.status, r.NodeId))
 		case IsServing(node):
@@ -262,6 +281,12 @@ func (c *statusIndex) remedy(g *flotillav1.GroupStatus, missingNodes int) string
 		return fmt.Sprintf("start %s again, or %s", joinNames(down), CountWithNoun(missingNodes, "new node"))
 	case missingNodes > 0:
 		return "start " + CountWithNoun(missingNodes, "new node")
+	case len(down) > 0 && c.status.Replicas == fullReplicas && c.status.Level < protocol.Level8:
+		return fmt.Sprintf("start %s again; below feature level 8, a group with %d replicas cannot replace one", joinNames(down), fullReplicas)
+	case len(down) > 0 && !c.hasLeader[uint64(raft.ConfigGroup)]:
+		return fmt.Sprintf("start %s again; nothing is repaired while the config group has no leader", joinNames(down))
+	case len(down) > 0 && slices.Min(repairTimes) != "":
+		return fmt.Sprintf("start %s again, or wait for the repair, which begins at %s", joinNames(down), slices.Min(repairTimes))
 	case len(down) > 0:
 		return fmt.Sprintf("start %s again, or wait until other nodes have the copies", joinNames(down))
 	case len(damaged) > 0:

@@ -36,7 +36,7 @@
 //	plan_bytes.go     which shards leave a large group
 //
 // All steps avoid nodes that keep failing; see plan_probation.go. For damaged replicas, see plan_damage.go. For
-// groups that have no room for another learner, see member_limit.go. For
+// groups that have no room for another learner, see member_limit.go, and for a large outage, outage.go. For
 // nodes that restart, see plan_restarts.go, and for those without a zone, zoning.go. neighbours.go keeps ranges of
 // hash slots together. No step reacts to the small differences that a later step causes, so planning converges.
 //

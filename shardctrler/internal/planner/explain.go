@@ -255,15 +255,15 @@ func (view *clusterView) explainNode(g topology.Group, n topology.Node, replicas
 	case inMaintenance:
 		c.con("it is %s: it keeps its replicas, but gets no new ones and does not lead", m.Text())
 	case n.State == shardmap.NodeDown:
-		c.con("it is down; its replicas are replaced when it has been silent for %v", topology.AllowedSilence(view.state, n))
+		c.con("it is down; its replicas are replaced when it has been silent for %v", allowedSilence(view, n))
 	case !view.observedNode(n.ID).Alive:
 		c.con("it does not respond")
 	}
 	if r, onProbation := topology.ProbationOf(view.state, n.ID); onProbation {
 		c.con("it is %s", topology.ProbationText(r))
 	}
-	if n.State == shardmap.NodeDown && view.tooManyDown {
-		c.pro("more than a third of the nodes are down, so nothing is replaced")
+	if n.State == shardmap.NodeDown && view.tooManyDown && c.Chosen && view.keepsReplicas(n.ID) {
+		c.pro("%s", outageText(view.state, n.ID))
 	}
 	switch zoneReplicas := replicasByZone[n.Zone]; {
 	case view.zoning.isUnknown(n.Zone):
@@ -348,8 +348,9 @@ func ExplainNode(s *topology.State, o topology.Observed, id raft.NodeID) (*Expla
 	case n.State == shardmap.NodeDraining:
 		x.addFact("it is drained: you can stop it, and remove it with `flotilla node remove %s`", n.Name)
 	case topology.MaintenancesOf(s).Has(id) && !n.Drain:
-	case n.State == shardmap.NodeDown && p.tooManyDown:
-		x.addFact("it is down; more than a third of the nodes are down, so nothing is replaced until some return or are removed")
+	case n.State == shardmap.NodeDown && p.tooManyDown && p.keepsReplicas(id) && len(replicaGroups) > 0:
+		x.addFact("it is down; %s", outageText(s, id))
+		x.addFact("if it is lost for good, `flotilla node remove %s` ends the wait", n.Name)
 	case n.State == shardmap.NodeDown && !p.unfit[id] && observed.Silent < topology.AllowedSilence(s, n):
 		x.addFact("it has been down for %v; its replicas are replaced after %v", observed.Silent.Round(time.Second), topology.AllowedSilence(s, n))
 	case n.State == shardmap.NodeDown && len(replicaGroups) > 0:

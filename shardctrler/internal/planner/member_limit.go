@@ -8,16 +8,16 @@ import (
 // replaces many replicas does that in rounds. Below feature level 8, a group of nine voters cannot replace any.
 
 // learnersThatFit returns how many more learners a group with so many members can get.
-func (view *clusterView) learnersThatFit(members int) int {
-	return max(0, topology.MembersMax(view.state)-members)
+func learnersThatFit(s *topology.State, members int) int {
+	return max(0, topology.MembersMax(s)-members)
 }
 
 // limitOfMembers returns what keeps a group with so many voters and learners from getting another learner.
-func (view *clusterView) limitOfMembers(g topology.Group, voters, learners int) blocker {
+func limitOfMembers(s *topology.State, g topology.Group, voters, learners int) blocker {
 	switch {
-	case view.learnersThatFit(voters+learners) > 0:
+	case learnersThatFit(s, voters+learners) > 0:
 		return blocker{}
-	case learners > 0 || voters > int(view.state.Policy.Replicas):
+	case learners > 0 || voters > int(s.Policy.Replicas):
 		return blocker{wait: WaitsForChange, group: g.ID}
 	}
 	return blocker{wait: WaitsForUpgrade, group: g.ID}
@@ -34,7 +34,7 @@ func (p *planner) warnOfFullGroups() {
 
 // isKeptFromChange reports whether a group that has no room for a learner needs one, for more than balancing.
 func (r replicaSet) isKeptFromChange(view *clusterView) bool {
-	if view.limitOfMembers(r.group, len(r.voters), 0).wait != WaitsForUpgrade {
+	if limitOfMembers(view.state, r.group, len(r.voters), 0).wait != WaitsForUpgrade {
 		return false
 	}
 	_, isOrdered := topology.PlacementOf(view.state, r.group.ID).Pending()

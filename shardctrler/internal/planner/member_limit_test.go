@@ -123,22 +123,29 @@ func TestAReplicaOfNineIsMovedFromLevel8On(t *testing.T) {
 	}
 }
 
-func TestALostZoneIsRepairedLate(t *testing.T) {
-	forEachPlanner(t, func(t *testing.T, level uint32) {
-		f := newFleet(t, topology.Init{Level: level, Shards: 16, Replicas: 3, Groups: 4}, gb, machines(5, "aabbc", 2 /* cores */, 100*gb))
-		f.silence(time.Hour-time.Second, inZone("b"))
-		if copies := f.settleAndCountCopies(); copies > 0 {
-			t.Errorf("the data is copied %.1f times within the hour", copies)
-		}
-		f.silence(time.Hour, inZone("b"))
-		f.settle()
-		for _, g := range topology.DataGroups(f.state) {
-			if got := nodesOf(g.Members); !slices.Equal(got, []raft.NodeID{1, 2, 5}) {
-				t.Errorf("group %d is on the nodes %v", g.ID, got)
+func TestNineReplicasAreSetFromLevel8On(t *testing.T) {
+	for level, want := range map[uint32]int{protocol.Level7: 3, protocol.Level8: 9} {
+		f := newFleet(t, topology.Init{Level: level, Shards: 16, Replicas: 3, Groups: 1}, gb, machines(11, "abc", 2 /* cores */, 100*gb))
+		for _, replicas := range []uint64{9, 10, 11} {
+			if err := f.order(topology.Set{Name: topology.SettingReplicas, Number: replicas}); (err == nil) != (int(replicas) == want) {
+				t.Errorf("at level %d, setting %d replicas returns %v", level, replicas, err)
 			}
 		}
-		f.silence(0, inZone("b"))
 		f.settle()
-		f.checkZones("after the zone has returned")
-	})
+		if members := f.state.Groups[1].Members; len(members) != want {
+			t.Errorf("at level %d, the members are %s", level, topology.MembersText(members))
+		}
+	}
+}
+
+func TestTheNextRoundWaitsForWhatALearnerWaitsFor(t *testing.T) {
+	f := newFleet(t, topology.Init{Level: protocol.Level8, Shards: 16, Replicas: 9, Groups: 1}, gb, machines(9, "a", 2 /* cores */, 100*gb))
+	f.join(machines(2, "a", 2 /* cores */, 100*gb)...)
+	f.mustOrder(topology.DrainNodes{Nodes: []raft.NodeID{8, 9}})
+	f.step()
+	f.silence(time.Second, among([]raft.NodeID{10}))
+	queue := Queue(f.state, f.observe())
+	if len(queue) != 2 || queue[1].Wait != WaitsForNode || queue[1].WaitNode != 10 {
+		t.Errorf("the queue is %+v, want two copies that wait for node 10", queue)
+	}
 }

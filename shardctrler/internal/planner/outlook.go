@@ -112,8 +112,7 @@ func (l *lookout) checkNodes() {
 		l.add(ObstacleBusy, "reports", "the planner has not heard from %s yet", idsSubject("node", unheard))
 	}
 	if len(down) > 0 && l.view.tooManyDown {
-		l.add(ObstacleBlocked, "too-many-down", "no response from %s: more than a third of the nodes are down, so no replica is replaced",
-			idsSubject("node", down))
+		l.add(ObstacleBlocked, "too-many-down", "no response from %s: %s", idsSubject("node", down), outageText(l.view.state, down...))
 	} else if len(down) > 0 {
 		l.add(ObstacleBlocked, "down", "no response from %s: replicas are rebuilt elsewhere after %v (replace-after)",
 			idsSubject("node", down), topology.ReplaceAfter(l.view.state.Policy))

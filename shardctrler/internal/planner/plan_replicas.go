@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -104,17 +103,9 @@ func (view *clusterView) keepsReplicas(id raft.NodeID) bool {
 		return false
 	case topology.MaintenancesOf(view.state).Has(id):
 	case n.State == shardmap.NodeDown:
-		return view.observedNode(id).Silent < view.allowedSilence(n)
+		return view.observedNode(id).Silent < allowedSilence(view, n)
 	}
 	return true
-}
-
-// allowedSilence returns how long a node that is down may be silent before its replicas are replaced.
-func (view *clusterView) allowedSilence(n topology.Node) time.Duration {
-	if view.tooManyDown {
-		return topology.OutageWait(view.state.Policy)
-	}
-	return topology.AllowedSilence(view.state, n)
 }
 
 // planGroupReplicas plans the next step of a group, if it needs one.
@@ -142,9 +133,9 @@ func (p *planner) planGroupReplicas(g topology.Group) {
 	}
 	switch missingVoters := size - len(kept); {
 	case p.followPlacement(set):
-	case missingVoters > 0 && p.learnersThatFit(len(voters)) == 0:
+	case missingVoters > 0 && learnersThatFit(p.state, len(voters)) == 0:
 		p.repairing = true
-		p.replaceVoters(g, observed, p.stayingVoters(voters, kept, missingVoters), nil, "the group needs room for a learner")
+		p.replaceVoters(g, observed, votersThatStay(p.state, voters, kept, missingVoters), nil, "the group needs room for a learner")
 	case missingVoters > 0 && len(learners) == 0 && !hasDamage(observed) && p.mayBeRemovedFirst(g, voters, size):
 	case missingVoters > 0:
 		if p.isQueuedRepair(g, voters, kept) {
@@ -164,7 +155,7 @@ func (p *planner) planGroupReplicas(g topology.Group) {
 	case hasDamage(observed): // Balancing waits for the repair.
 	case g.ID == raft.ConfigGroup:
 		p.evenOutConfigZones(g, observed, voters)
-	case !g.Leaving && p.learnersThatFit(len(voters)) > 0:
+	case !g.Leaving && learnersThatFit(p.state, len(voters)) > 0:
 		p.stableGroups = append(p.stableGroups, stableGroup{g, voters, observed.Leader})
 	}
 }
@@ -291,7 +282,7 @@ func (view *clusterView) countFreeWhenBack(voters []topology.ObservedMember) (n 
 func (p *planner) planRepair(g topology.Group, observed topology.ObservedGroup, voters, kept, usable []topology.ObservedMember, size int) {
 	missing := size - len(kept) - len(usable)
 	// The other missing replicas follow in later rounds.
-	addable := min(missing, p.learnersThatFit(len(voters)+len(usable)))
+	addable := min(missing, learnersThatFit(p.state, len(voters)+len(usable)))
 	candidates := p.trustedCandidates(p.candidatesWithRoom(g.ID, observed.Members), addable)
 	// Balancing waits for repairs, but not for those that cannot be done.
 	if g.ID != raft.ConfigGroup && len(usable)+len(candidates) > 0 {
@@ -336,7 +327,7 @@ func (p *planner) planRepair(g topology.Group, observed topology.ObservedGroup, 
 	if len(usable) == 0 || !p.mayVote(usable...) {
 		return
 	}
-	staying := p.stayingVoters(voters, kept, missing)
+	staying := votersThatStay(p.state, voters, kept, missing)
 	// A fourth voter can give its zone half of the votes, so it waits for a fifth that is in the queue.
 	grown, expectsMore := slices.Concat(staying, usable), len(later) > 0 || (addable > 0 && len(candidates) > 0)
 	weakensZone := len(grown) > len(voters) && !p.hasWeakZone(voters) && p.hasWeakZone(grown)
@@ -348,19 +339,19 @@ func (p *planner) planRepair(g topology.Group, observed topology.ObservedGroup, 
 	}
 }
 
-// stayingVoters returns the healthy voters, and as many of the others as there are missing.
-func (view *clusterView) stayingVoters(voters, kept []topology.ObservedMember, missing int) []topology.ObservedMember {
+// votersThatStay returns the healthy voters, and as many of the others as there are missing.
+func votersThatStay(s *topology.State, voters, kept []topology.ObservedMember, missing int) []topology.ObservedMember {
 	unhealthy := slices.DeleteFunc(slices.Clone(voters), func(m topology.ObservedMember) bool { return slices.Contains(kept, m) })
 	slices.SortStableFunc(unhealthy, func(a, b topology.ObservedMember) int {
-		return cmp.Or(cmp.Compare(view.unavailability(a.Node), view.unavailability(b.Node)), falseFirst(a.Damaged, b.Damaged))
+		return cmp.Or(cmp.Compare(unavailability(s, a.Node), unavailability(s, b.Node)), falseFirst(a.Damaged, b.Damaged))
 	})
 	return slices.Concat(kept, unhealthy[:min(len(unhealthy), max(0, missing))])
 }
 
 // unavailability ranks a node whose replica is leaving: 0 if the node runs, 1 if it is down, and 2 if it was removed.
 // If some such replicas must stay, those with the lowest rank do.
-func (view *clusterView) unavailability(id raft.NodeID) int {
-	n, _ := topology.NodeOf(view.state, id)
+func unavailability(s *topology.State, id raft.NodeID) int {
+	n, _ := topology.NodeOf(s, id)
 	switch n.State {
 	case shardmap.NodeDraining, shardmap.NodeUp:
 		return 0

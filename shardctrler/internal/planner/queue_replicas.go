@@ -269,7 +269,7 @@ func (q *replicaQueue) takeSlots(c *Copy) {
 
 // place gives a group a learner for the copy c, or notes why that waits.
 func (q *replicaQueue) place(g *queuedGroup, c *Copy) {
-	limit := q.limitOfMembers(g.Group, len(g.voters), len(g.learners))
+	limit := limitOfMembers(q.state, g.Group, len(g.voters), len(g.learners))
 	if limit.wait == WaitsForChange {
 		limit = cmp.Or(g.learnerBlocker, limit)
 	}

@@ -142,12 +142,25 @@ func Foresee(checkCanceled func() error, s *topology.State, o topology.Observed,
 		if err := checkCanceled(); err != nil {
 			return Foresight{}, err
 		}
-		planned, notes := PlanWithNotes(f.state, f.observe())
-		if len(planned) == 0 && len(f.state.Operations) == 0 && len(f.state.MovingShards()) == 0 {
-			forecast.Waits = notes.AllWarnings()
+		observed := f.observe()
+		if f.leader(raft.ConfigGroup) == 0 {
+			forecast.Waits = append(forecast.Waits, "the config group would have no majority, so nothing would be repaired or moved")
 			break
 		}
-		if round == foreseeRounds {
+		planned, notes := PlanWithNotes(f.state, observed)
+		if len(planned) == 0 && len(f.state.Operations) == 0 && len(f.state.MovingShards()) == 0 {
+			awaited := f.awaitedNodes()
+			if len(awaited) > 0 && len(w.Lose) > 0 {
+				forecast.Waits = append(forecast.Waits, f.outlastOutage(awaited))
+				continue
+			}
+			if len(awaited) > 0 {
+				forecast.Waits = append(forecast.Waits, outageText(f.state, awaited...))
+			}
+			forecast.Waits = append(forecast.Waits, notes.AllWarnings()...)
+			break
+		}
+		if round >= foreseeRounds {
 			forecast.isCutShort = true
 			forecast.Waits = append(forecast.Waits, fmt.Sprintf("planning stopped after %d rounds: later steps are not shown", foreseeRounds))
 			break
@@ -206,9 +219,6 @@ func (f *dryRun) recordChanges(before *topology.State, o topology.Observed, fore
 		}
 	}
 	slices.SortFunc(forecast.Replicas, func(a, b ReplicaChange) int { return cmp.Compare(a.Group, b.Group) })
-	if topology.TooManyDown(after) {
-		forecast.Waits = append(forecast.Waits, "more than a third of the nodes would be down, so nothing would be replaced until some return or are removed")
-	}
 }
 
 // nodesOf returns the nodes of members, sorted by ID.

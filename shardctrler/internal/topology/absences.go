@@ -12,7 +12,10 @@ import (
 const DownAfter = 5 * time.Second
 
 // OutageWait returns how long a node may be silent before its replicas are replaced, while [TooManyDown] is true.
-func OutageWait(p Policy) time.Duration { return outageWaitFactor * ReplaceAfter(p) }
+func OutageWait(p Policy) time.Duration {
+	// Init accepts a replace-after for which the product would overflow.
+	return max(ReplaceAfter(p), outageWaitFactor*min(ReplaceAfter(p), replaceAfterMax))
+}
 
 // outageWaitFactor makes that an hour by default. A shared cause often ends sooner, and the repair may copy all data.
 const outageWaitFactor = 12
@@ -29,26 +32,48 @@ type Absence struct {
 
 // Absences returns the nodes that are down.
 func (s *State) Absences() (absences []Absence) {
-	willReplace := !TooManyDown(s)
+	tooManyDown := TooManyDown(s)
 	for _, n := range s.Nodes {
 		if n.State != shardmap.NodeDown {
 			continue
 		}
 		a := Absence{Node: n.ID, Since: n.Since - DownAfter.Milliseconds()}
-		if willReplace && s.hasSpareNode(n.ID) {
-			m, _ := Find(s.maintenances, n.ID)
-			a.ReplacedAt = max(m.Until, a.Since+AllowedSilence(s, n).Milliseconds())
+		if slices.ContainsFunc(s.Groups, func(g Group) bool { return HasMember(g, n.ID) && s.canReplaceMember(g) }) {
+			allowed := AllowedSilence(s, n)
+			m, inMaintenance := Find(s.maintenances, n.ID)
+			if tooManyDown || (inMaintenance && s.tooManyDownAfter(m)) {
+				allowed = OutageWait(s.Policy)
+			}
+			a.ReplacedAt = max(m.Until, a.Since+allowed.Milliseconds())
 		}
 		absences = append(absences, a)
 	}
 	return absences
 }
 
-// hasSpareNode reports whether one of a node's groups could get a replica on another node that is up.
-func (s *State) hasSpareNode(id raft.NodeID) bool {
-	return slices.ContainsFunc(s.Groups, func(g Group) bool {
-		return HasMember(g, id) && slices.ContainsFunc(s.Nodes, func(n Node) bool { return n.State == shardmap.NodeUp && !HasMember(g, n.ID) })
-	})
+// tooManyDownAfter returns what TooManyDown will when a maintenance ends, if no node returns.
+func (s *State) tooManyDownAfter(ended Maintenance) bool {
+	later := *s
+	later.maintenances = Without(s.maintenances, func(m Maintenance) bool { return m.Until <= ended.Until })
+	return TooManyDown(&later)
+}
+
+// canReplaceMember reports whether a group has a majority and room for a learner, and another node that is up could take it.
+func (s *State) canReplaceMember(g Group) bool {
+	voters, present := 0, 0
+	for _, m := range g.Members {
+		if m.Learner {
+			continue
+		}
+		voters++
+		if n, _ := NodeOf(s, m.Node); n.State == shardmap.NodeUp || n.State == shardmap.NodeDraining {
+			present++
+		}
+	}
+	isSpare := func(n Node) bool {
+		return n.State == shardmap.NodeUp && !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == n.ID && !m.Learner })
+	}
+	return 2*present > voters && min(voters, int(s.Policy.Replicas)) < MembersMax(s) && slices.ContainsFunc(s.Nodes, isSpare)
 }
 
 // HasMember reports whether a group has a replica on a node.

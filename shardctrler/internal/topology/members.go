@@ -146,6 +146,15 @@ func MembersMax(s *State) int {
 	return ReplicasMax
 }
 
+// checkReplicas refuses a number of replicas that is even, or leaves no room for the learner that replaces one.
+func (s *State) checkReplicas(c Set) error {
+	most := uint64(Choose(MembersMax(s) > ReplicasMax, ReplicasMax, ReplicasMax-2))
+	if c.Name == SettingReplicas && (c.Number%2 == 0 || c.Number > most) {
+		return Invalidf("replicas %d: want an odd number from 1 to %d", c.Number, most)
+	}
+	return nil
+}
+
 // checkMembers refuses a membership that has an unknown replica or node, two replicas on one node, a new replica that
 // is not a learner, or no voter. It also refuses one that relies on nodes in maintenance.
 func (d *draft) checkMembers(g Group, members []shardmap.Member) error {

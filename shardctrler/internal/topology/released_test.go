@@ -43,7 +43,7 @@ var furtherHistories = []struct {
 	{8, drawLevel8, []uint64{0x6bdcb1b5210fd747, 0xee387a06eab3da46, 0x049db461e0a54cbc}}, // 0.8.0; these may change until it is released
 }
 
-// releasedScripts holds the hashes of the scripted histories, as release 0.7.0 computes them.
+// releasedScripts holds the hashes of the scripted histories, as release 0.7.0 computes them unless a row names another.
 var releasedScripts = []struct {
 	name  string
 	level uint32
@@ -62,13 +62,14 @@ var releasedScripts = []struct {
 	{"maintenance", 7, scriptOfMaintenance, 0xed1a4247f49533cb},
 	{"stand-ins", 7, scriptOfStandIns, 0xe9313889c0cc2112},
 	{"zones", 7, scriptOfZones, 0x2f89c6bd4803781c},
+	{"largest groups", 8, scriptOfLargestGroups, 0x6c6e468f79b2320b}, // 0.8.0; this may change until it is released
 }
 
 // Releases must also store the same records at the limits of the state, and in cases that are too rare to be drawn.
 func TestRecordsOfAReleaseInRareCases(t *testing.T) {
 	for _, row := range releasedScripts {
 		if got := sumOfScript(t, row.level, row.run); got != row.sum {
-			t.Errorf("the script %q at level %d stores other records than release 0.7.0: %#x, want %#x", row.name, row.level, got, row.sum)
+			t.Errorf("the script %q at level %d stores other records than its release: %#x, want %#x", row.name, row.level, got, row.sum)
 		}
 	}
 }

@@ -196,10 +196,7 @@ func (s *State) CheckSettingLevel(name string) error {
 func WithSetting(p Policy, c Set) (Policy, error) {
 	switch c.Name {
 	case SettingReplicas:
-		// A group needs one extra member while it replaces a replica.
-		if c.Number%2 == 0 || c.Number >= ReplicasMax {
-			return p, Invalidf("replicas %d: want an odd number from 1 to %d", c.Number, ReplicasMax-2)
-		}
+		// The range depends on the feature level; see checkReplicas.
 		p.Replicas = c.Number
 	case SettingGroups:
 		p.AutoGroups = c.Number == 1
@@ -249,6 +246,9 @@ func WithSetting(p Policy, c Set) (Policy, error) {
 
 func (d *draft) applySet(c Set) error {
 	if err := d.CheckSettingLevel(c.Name); err != nil {
+		return err
+	}
+	if err := d.checkReplicas(c); err != nil {
 		return err
 	}
 	next, err := WithSetting(d.Policy, c)

@@ -13,16 +13,17 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/clustername"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// membersMax limits the members of a group. To replace a replica, a group needs one member more than it has replicas.
-const membersMax = 9
+// replicasMax limits the replicas of a group.
+const replicasMax = 9
 
-const fullGroupsWarning = "a group with 9 replicas cannot replace one, so the cluster cannot drain a node or " +
-	"rebuild a lost one; to allow that, run: flotilla settings set replicas 7"
+const fullGroupsWarning = "below feature level 8, a group with 9 replicas cannot replace one, so the cluster cannot drain a node or " +
+	"rebuild a lost one; to allow that, upgrade it, or run: flotilla settings set replicas 7"
 
 func NewInitCommand(g *cli.Globals) *cobra.Command {
 	request := new(flotillav1.InitRequest)
@@ -72,9 +73,6 @@ It fails if that cluster has another name than --cluster-name.`,
 			if timeout < 0 || lacksWait {
 				return cli.Usagef("--timeout %v: want 0 or more, and --wait with it", timeout)
 			}
-			if request.Replicas == membersMax {
-				fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: %s\n", fullGroupsWarning)
-			}
 			request.AutoGroups = !c.Flags().Changed("groups")
 			request.ReplaceAfterMs = uint64(replaceAfter.Milliseconds())
 			if wait {
@@ -91,6 +89,7 @@ It fails if that cluster has another name than --cluster-name.`,
 				g.Order.Cluster = cluster
 				fmt.Fprintf(c.OutOrStdout(), "cluster %s\n", cluster)
 				warnOfExistingCluster(ctx, c, g, sharding, request.ClusterName)
+				warnOfFullGroups(ctx, c, g, request.Replicas)
 				return nil
 			}
 			// The server first searches for other nodes, which takes seconds if some are down. Another server would
@@ -108,6 +107,7 @@ It fails if that cluster has another name than --cluster-name.`,
 				fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: %s\n", response.Warning)
 			}
 			warnOfMissingName(c, request.ClusterName, response.ClusterName)
+			warnOfFullGroups(c.Context(), c, g, request.Replicas)
 			return nil
 		},
 	}
@@ -141,6 +141,16 @@ func warnOfExistingCluster(ctx context.Context, c *cobra.Command, g *cli.Globals
 		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: --hash %v has no effect: the cluster exists already, and has --hash %v\n", wanted.Hash, actual)
 	}
 	warnOfMissingName(c, wantedName, s.ClusterName)
+}
+
+// warnOfFullGroups warns of nine replicas, unless the cluster is known to have the feature level that they need.
+func warnOfFullGroups(ctx context.Context, c *cobra.Command, g *cli.Globals, replicas uint32) {
+	if replicas < replicasMax {
+		return
+	}
+	if s, err := g.Cluster.Status(ctx, false /* shards */); err != nil || s.Level < protocol.Level8 {
+		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: %s\n", fullGroupsWarning)
+	}
 }
 
 // warnOfMissingName warns if the cluster has no name although one was given: it existed already, or has nodes of an
@@ -177,8 +187,8 @@ func checkInit(r *flotillav1.InitRequest) error {
 	if err := checkShards(int(r.Shards)); err != nil {
 		return err
 	}
-	if r.Replicas == 0 || r.Replicas > membersMax {
-		return fmt.Errorf("--replicas %d: want an odd number from 1 to %d", r.Replicas, membersMax)
+	if r.Replicas == 0 || r.Replicas > replicasMax {
+		return fmt.Errorf("--replicas %d: want an odd number from 1 to %d", r.Replicas, replicasMax)
 	}
 	if r.Replicas%2 == 0 {
 		return fmt.Errorf("--replicas %d: want an odd number; %d replicas tolerate no more failed nodes than %d", r.Replicas, r.Replicas, r.Replicas-1)
