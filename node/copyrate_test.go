@@ -56,7 +56,7 @@ func TestTheCopyRateChangesForAMoveUnderWay(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		n := cl.createClusterAs(1, cluster.Shape{Groups: 2})[0]
 		shard, sourceGroup := cl.Locate(cl.fillShard(10))
-		n.setCopyRate(1000)
+		n.setCopyRates(0, 1000)
 		// The groups are 2 and 3, so this names the other one.
 		move := &flotillav1.MoveShardRequest{Shard: shard, ToGroup: 5 - sourceGroup}
 		response := succeed(cl.ClusterClient(0).MoveShard(t.Context(), move))(t)
@@ -65,7 +65,7 @@ func TestTheCopyRateChangesForAMoveUnderWay(t *testing.T) {
 			t.Fatal("the shard has moved faster than the rate allows")
 		}
 		cl.awaitLimitedByRate()
-		n.setCopyRate(0) // Restore the default rate.
+		n.setCopyRates(0, 0) // Restore the default rate.
 		began := time.Now()
 		if m := cl.WaitMove(response.MoveId); m.Phase != "done" || time.Since(began) > 2*time.Second {
 			t.Errorf("%v after the rate was lifted, the move is %v", time.Since(began), m)
@@ -80,7 +80,7 @@ func TestTheCopyRateChangesForASnapshotUnderWay(t *testing.T) {
 		first.cutLogs()
 		second := cl.add()
 		cl.Settle()
-		first.setCopyRate(1000)
+		first.setCopyRates(0, 1000)
 		cl.drain(0)
 		time.Sleep(10 * time.Second)
 		hasArrived := func() bool { return second.transport.Stats().SnapshotBytesReceived >= 1_000_000 }
@@ -88,7 +88,7 @@ func TestTheCopyRateChangesForASnapshotUnderWay(t *testing.T) {
 			t.Fatal("the snapshot has arrived faster than the rate allows")
 		}
 		cl.awaitLimitedByRate()
-		first.setCopyRate(0) // Restore the default rate.
+		first.setCopyRates(0, 0) // Restore the default rate.
 		time.Sleep(time.Second)
 		if !hasArrived() {
 			t.Error("the snapshot has not arrived a second after the rate was lifted")
@@ -106,7 +106,7 @@ func TestASnapshotReportsItsSizeOnTheDisk(t *testing.T) {
 		first.cutLogs()
 		cl.add()
 		cl.Settle()
-		first.setCopyRate(100_000)
+		first.setCopyRates(0, 100_000)
 		cl.drain(0)
 		var snapshots []*flotillav1.SnapshotProgress
 		wait.For(t, "a part of the snapshot has arrived", func() bool {

@@ -31,8 +31,8 @@ func (n *Node) newAssignments() *assignments.Follower {
 
 // appliedSettings holds the settings that are passed on only when they change. Only the follower of the map uses it.
 type appliedSettings struct {
-	// copyRate is the copy rate of the last map.
-	copyRate uint64
+	// copyRate and copyMinRate are those of the last map.
+	copyRate, copyMinRate uint64
 	// clusterName is the name that was last announced, or nil before the first map.
 	clusterName *string
 }
@@ -52,17 +52,26 @@ func (n *Node) applySettings(m *shardmap.Map, last *appliedSettings) error {
 		}
 	}
 	n.stores.checker.SetPeriod(m.VerifyEvery)
-	if m.CopyRate != last.copyRate {
+	if m.CopyRate != last.copyRate || m.CopyMinRate != last.copyMinRate {
 		last.copyRate = m.CopyRate
-		n.setCopyRate(int64(min(m.CopyRate, math.MaxInt64)))
+		last.copyMinRate = m.CopyMinRate
+		n.setCopyRates(int64(min(m.CopyMinRate, math.MaxInt64)), int64(min(m.CopyRate, math.MaxInt64)))
 	}
 	return nil
 }
 
-// setCopyRate limits the rate of the snapshots that this node sends, and separately the
-// rate of the shards that it imports. It also applies to running copies. 0 restores the
-// defaults.
-func (n *Node) setCopyRate(bytesPerSecond int64) {
-	n.transport.SetSnapshotRate(int(min(bytesPerSecond, math.MaxInt)))
-	n.kv.SetCopyRate(bytesPerSecond)
+// snapshotRateDefault limits the bytes a second of all snapshots that a node sends, unless the settings say otherwise.
+const snapshotRateDefault = 256 << 20
+
+// setCopyRates bounds the rate of the snapshots that this node sends, and separately the rate of the shards that it
+// imports. It also applies to running copies. 0 restores a default. maxRate wins over minRate, but its default does not.
+func (n *Node) setCopyRates(minRate, maxRate int64) {
+	snapshotRate := max(snapshotRateDefault, minRate)
+	if maxRate > 0 {
+		snapshotRate = maxRate
+		minRate = min(minRate, maxRate)
+	}
+	n.pacer.SetCopyMinRate(minRate)
+	n.transport.SetSnapshotRate(int(min(snapshotRate, math.MaxInt)))
+	n.kv.SetCopyRate(maxRate)
 }

@@ -25,7 +25,7 @@ func TestSlowSnapshotsForNewReplicasLeaveAPlaceForAnother(t *testing.T) {
 		first.cutLogs()
 		second := cl.add()
 		cl.Settle()
-		first.setCopyRate(1000)
+		first.setCopyRates(0, 1000)
 		cl.drain(0)
 		wait.For(t, "two snapshots are being received", func() bool { return second.transport.Stats().SnapshotsTakenIn == 2 })
 		member := raft.Member{Replica: 1, Node: first.id()}

@@ -81,8 +81,8 @@ func (server *CopiesServer) list(ctx context.Context, r *flotillav1.ListCopiesRe
 	}
 	list := newCopyList(s, int(r.Limit))
 	list.addOutlook(outlook, reportedCopies(turn.reports))
-	list.addSlowed("slowed for clients", nodesWhere(turn.reports, (*flotillav1.NodeReport).GetBackgroundSlowed))
-	list.addSlowed("limited by copy-rate", nodesWhere(turn.reports, (*flotillav1.NodeReport).GetRateLimited))
+	list.addSlowed("slowed for clients", " (the setting copy-min-rate speeds them up)", nodesWhere(turn.reports, (*flotillav1.NodeReport).GetBackgroundSlowed))
+	list.addSlowed("limited by copy-rate", "", nodesWhere(turn.reports, (*flotillav1.NodeReport).GetRateLimited))
 	if r.Forecast && !outlook.IsBalanced() && len(s.Doubts) == 0 {
 		ctx, cancel := forecastContext(ctx)
 		defer cancel()
@@ -158,8 +158,9 @@ func (l *copyList) addOutlook(outlook planner.Outlook, snapshots map[raft.Replic
 	}
 }
 
-// addSlowed adds an obstacle if copies run, and some nodes slow them down. The argument how follows "copies are".
-func (l *copyList) addSlowed(how string, nodes []uint64) {
+// addSlowed adds an obstacle if copies run, and some nodes slow them down. The argument how follows "copies are",
+// and advice ends the text.
+func (l *copyList) addSlowed(how, advice string, nodes []uint64) {
 	const namedMax = 8
 	if len(nodes) == 0 || l.response.Shards.Running+l.response.Replicas.Running == 0 {
 		return
@@ -172,6 +173,7 @@ func (l *copyList) addSlowed(how string, nodes []uint64) {
 	if len(nodes) > namedMax {
 		text += fmt.Sprintf(" and %d more", len(nodes)-namedMax)
 	}
+	text += advice
 	l.response.Obstacles = append(l.response.Obstacles,
 		&flotillav1.BalanceObstacle{Kind: flotillav1.BalanceObstacle_KIND_BUSY, Cause: "pace", Text: text})
 }

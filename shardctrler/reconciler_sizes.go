@@ -42,7 +42,7 @@ func (c *capacities) addTo(s *topology.State, reports []*flotillav1.NodeReport, 
 	for _, r := range reports {
 		c.nodes[raft.NodeID(r.NodeId)] = hardware{
 			uint64(r.Cores), uint64(r.Millicores), topology.Disk{Free: r.DiskFree, Total: r.DiskTotal, Reserve: r.DiskReserve},
-			movesMaxOf(r, s.Policy.CopyRate), uint64(1000 * max(0, r.Vitals.GetBusyCores())),
+			movesMaxOf(r, s.Policy), uint64(1000 * max(0, r.Vitals.GetBusyCores())),
 		}
 	}
 	hosts := c.hosts(s, o)
@@ -79,15 +79,16 @@ const (
 	copyRatePerMove = 2 << 20
 )
 
-// movesMaxOf returns how many moves a node's pace and the setting copy-rate allow in each direction. Running moves share
-// the rate equally, so at a low rate an urgent move would take as long as all of them together.
-func movesMaxOf(r *flotillav1.NodeReport, copyRate uint64) uint64 {
+// movesMaxOf returns how many moves a node's pace and the settings copy-rate and copy-min-rate allow in each direction.
+// Running moves share the rate equally, so at a low rate an urgent move would take as long as all of them together.
+func movesMaxOf(r *flotillav1.NodeReport, p topology.Policy) uint64 {
 	moves := uint64(planner.MovesPerNodeMax)
 	if r.BackgroundLimit > 0 {
-		moves = min(moves, uint64(r.BackgroundLimit)/uint64(pacePerMove))
+		limit := max(uint64(r.BackgroundLimit), p.CopyMinRate*uint64(pace.Write(1)))
+		moves = min(moves, limit/uint64(pacePerMove))
 	}
-	if copyRate > 0 {
-		moves = min(moves, copyRate/copyRatePerMove)
+	if p.CopyRate > 0 {
+		moves = min(moves, p.CopyRate/copyRatePerMove)
 	}
 	return max(moves, movesAtFloor)
 }

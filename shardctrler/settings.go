@@ -33,6 +33,7 @@ func allSettings() []setting {
 		{topology.SettingReplicas, "replicas of each group", "an odd number from 1 to 9", parseReplicas},
 		{topology.SettingGroups, "auto: the cluster adds and removes groups", "auto or fixed", parseEither("auto", "fixed")},
 		{topology.SettingCopyRate, "bytes a second with which a node copies replicas, and shards", "a size such as 64MiB, or default", parseRate},
+		{topology.SettingCopyMinRate, "bytes a second that a node copies even if that slows clients down", "a size such as 64MiB, or off", parseRateOrOff},
 		{topology.SettingReplaceAfter, "how long a node is down before its replicas are rebuilt", "a time such as 90s or 1h", parseTime},
 		{topology.SettingBalancing, "off: data moves only for repairs and orders", "on or off", parseEither("on", "off")},
 		{topology.SettingLeaderZone, "the zone in which groups are led", "the name of a zone, or any", parseZone},
@@ -72,6 +73,10 @@ func parseRate(value string, command *topology.Set) bool {
 		return true
 	}
 	return strings.EqualFold(value, "default")
+}
+
+func parseRateOrOff(value string, command *topology.Set) bool {
+	return strings.EqualFold(value, "off") || parseRate(value, command)
 }
 
 // leadingDays matches a time that begins with days, which time.ParseDuration does not know.
@@ -151,8 +156,8 @@ func settingsToWire(state *topology.State) *flotillav1.ClusterSettings {
 	w := new(flotillav1.ClusterSettings)
 	for _, s := range allSettings() {
 		// Below level 4 no setting can be changed, but the settings of that level have values.
-		isLater := s.name == topology.SettingVerifyEvery || s.name == topology.SettingClusterName || s.name == topology.SettingKeyspaceEvents
-		if isLater && state.CheckSettingLevel(s.name) != nil {
+		later := []string{topology.SettingVerifyEvery, topology.SettingClusterName, topology.SettingKeyspaceEvents, topology.SettingCopyMinRate}
+		if slices.Contains(later, s.name) && state.CheckSettingLevel(s.name) != nil {
 			continue
 		}
 		w.Settings = append(w.Settings, &flotillav1.Setting{Name: s.name, Value: state.Policy.Setting(s.name), Meaning: s.meaning})

@@ -340,7 +340,7 @@ func (s *Server) runDigestScan(g *group, scan *machine.DigestScan) {
 		}
 		stop := context.AfterFunc(s.ctx, scan.Stop)
 		defer stop()
-		pace := s.options.Pacer.NewScan(s.ctx)
+		pace := s.options.Pacer.NewCopyScan(s.ctx)
 		pace.IsUrgent = func() bool { return isUrgent() || s.options.lacksRoom() }
 		if err := scan.Run(pace.Read); err != nil {
 			s.logger.Error("cannot compute the digest of a moving shard; the move will try again", "shard", scan.Shard, "error", err)

@@ -142,6 +142,8 @@ func (s *Server) driveImport(host Host, g *group, id moves.ImportID, now time.Ti
 	}
 	target.IsHeld = s.options.IsMoveHeld != nil && s.options.IsMoveHeld(uint64(id.Move))
 	target.HasClients = s.options.Pacer.Limit() > 0
+	target.IsBelowMinRate = s.movePace.isBelowMinRate()
+	target.PageBytes = s.options.Limits.PageBytes
 	target.PacedRate = s.movePace.rate(g.id)
 	target.ResponseBytes = s.options.Gate.Share(responsesShare)
 	s.drivers.mu.Lock()

@@ -26,7 +26,7 @@ func (v verifier) comparePage(page *moves.Page) {
 // checkDigest carries out moves.Action.CheckDigest.
 func (v verifier) checkDigest() {
 	s := v.group.server
-	pace := s.options.Pacer.NewScan(s.ctx)
+	pace := s.options.Pacer.NewCopyScan(s.ctx)
 	pace.IsUrgent = func() bool {
 		status, _ := v.group.machine.currentMoves().FindImport(v.id.Shard)
 		return status.Import.IsAwaited || s.options.lacksRoom()

@@ -8,6 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft/internal/repair"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
@@ -83,6 +84,19 @@ func (req *sendRequest) isPaced() (isPaced bool) {
 	return isPaced
 }
 
+// compare makes one step of the comparison before a snapshot. The replicas do not know that they read for a copy. So if
+// the minimum rate of copies is above their pace, they read without pauses, and the leader pauses in their place.
+func (req *sendRequest) compare(ctx context.Context, keys statestore.KeyRange) repair.Comparison {
+	r, pacer := req.r, req.r.worker.h.opts.Pacer
+	isPaced, voters := req.isPaced(), *r.voters.Load()
+	isHurried := isPaced && pacer.IsRaised(pace.Checking, voters...)
+	c, basis := r.compare(ctx, keys, repair.WitnessGrace, 0 /* trust no node */, isPaced && !isHurried)
+	if isHurried {
+		_ = pacer.SpendOnCopy(ctx, pace.Checking, pace.Cost(c.Bytes)) // The caller notices by itself that ctx has ended.
+	}
+	return basis
+}
+
 // needsRepair reports whether a group has lost a copy, so that a learner is its repair.
 func needsRepair(g repair.Group, votersWanted int) bool {
 	voters := g.Status.Membership.Voters
@@ -120,7 +134,7 @@ func (p *transferPace) spend(ctx context.Context, chunkBytes int, sentBytes int6
 	if !p.mayPause {
 		return nil
 	}
-	return h.opts.Pacer.Spend(ctx, pace.Stream(chunkBytes), p.request.to.Node)
+	return h.opts.Pacer.SpendOnCopy(ctx, pace.SendingReplica, pace.Stream(chunkBytes), p.request.to.Node)
 }
 
 // hasRoom reports whether the sender can afford what the transfer keeps on its disk: the log behind the snapshot, and the

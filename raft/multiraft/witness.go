@@ -35,7 +35,7 @@ func (r *replica) mayOverwrite(ctx context.Context, request sendRequest) (isAllo
 			h.log.Info("no other replica can confirm the whole snapshot", "group", r.key.Group, "to", request.to.Replica)
 			return true, false
 		}
-		_, comparison := r.compare(ctx, statestore.KeyRange{Lo: check.NextKey()}, repair.WitnessGrace, 0 /* trust no node */, request.isPaced())
+		comparison := request.compare(ctx, statestore.KeyRange{Lo: check.NextKey()})
 		follower := repair.Follower{IsVoter: slices.Contains(*r.voters.Load(), request.to.Node), ForRepair: request.forRepair}
 		action = check.Step(h.now(), follower, comparison)
 		r.worker.run(func() { r.repair.snapshotChecks.Put(request.to.Replica, check) })

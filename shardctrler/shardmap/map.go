@@ -48,6 +48,9 @@ type Map struct {
 	// KeyspaceEvents is the setting notify-keyspace-events: the letters of Redis, or "none". It is empty if it was never
 	// set, and below feature level 8.
 	KeyspaceEvents string
+	// CopyMinRate is the rate below which no node slows its copies down for clients, in bytes per second. It is 0 if it is
+	// off, and below feature level 8.
+	CopyMinRate uint64
 }
 
 // DefaultMasterName is the default of the setting master-name.

@@ -13,8 +13,26 @@ func paceMutants() []*mutant {
 		{
 			name:    "pace-ignores-followers",
 			breaks:  "a leader waits for the clients of its followers",
-			changes: in("internal/base/pace/budget.go", "p.spend(now, cost, p.current(now).Limit)", "p.spend(now, cost, 0)"),
+			changes: in("internal/base/pace/budget.go", "p.spend(now, cost, p.current(now).Limit,", "p.spend(now, cost, 0,"),
 			killers: by(pace, "TestTheModelFindsWhatClientsCanSpare"),
+		},
+		{
+			name:    "short-pages-wait-for-the-rate",
+			breaks:  "a first copy ends whatever clients append",
+			changes: in("shardkv/internal/moves/pace.go", "if v.fetch.turnBytes > 0 {", "if false {"),
+			killers: by("./tests/virtual", "TestAFirstCopyEndsWhateverClientsWrite"),
+		},
+		{
+			name:    "copy-min-rate-is-ignored",
+			breaks:  "copy-min-rate hurries moves and new replicas",
+			changes: in("node/shardmap.go", "n.pacer.SetCopyMinRate(minRate)", "n.pacer.SetCopyMinRate(0 * minRate)"),
+			killers: by("./tests/virtual", "TestCopyMinRateHurriesOnlyCopies"),
+		},
+		{
+			name:    "hurried-copies-starve-backups",
+			breaks:  "checks and backups keep their floor beside hurried copies",
+			changes: in("internal/base/pace/budget.go", "\t\treturn waitLimit\n", "\t\ta.freeAt = now.Add(wait + limit.timeFor(cost))\n\t\treturn waitLimit\n"),
+			killers: by(pace, "TestCopiesKeepTheirMinimumRate"),
 		},
 		{
 			name:    "pace-takes-a-slow-disk-for-a-busy-one",

@@ -166,6 +166,7 @@ func TestSettingsAtAnyNode(t *testing.T) {
 			{"shards", "16", "the settings are replicas, groups"}, {"replicas", "three", "want an odd number"}, {"replicas", "5", "add nodes first"},
 			{"groups", "8", "want auto or fixed"}, {"copy-rate", "0", "want a size"}, {"replace-after", "-1h", "want 1s to"},
 			{"balancing", "", "want on or off"}, {"leader-zone", "west", "no node is in zone"},
+			{"copy-min-rate", "0", "want a size"}, {"copy-min-rate", "1KiB", "want 64KiB to"}, {"copy-min-rate", "2TiB", "want 64KiB to"},
 		} {
 			if err := set(i%3, invalid[0], invalid[1]); err == nil || !strings.Contains(err.Error(), invalid[2]) {
 				t.Errorf("setting %s to %q returned %v, want an error with %q", invalid[0], invalid[1], err, invalid[2])
@@ -175,7 +176,10 @@ func TestSettingsAtAnyNode(t *testing.T) {
 			s, err := c.StatusAt(2)
 			return err == nil && len(s.Advice) == 1 && strings.Contains(s.Advice[0], "settings set groups auto")
 		})
-		for i, s := range [][2]string{{"copy-rate", "1.5 mib/s"}, {"replace-after", "90m"}, {"balancing", "OFF"}, {"leader-zone", "east"}} {
+		for i, s := range [][2]string{
+			{"copy-rate", "1.5 mib/s"}, {"replace-after", "90m"}, {"balancing", "OFF"}, {"leader-zone", "east"},
+			{"copy-min-rate", "OFF"}, {"copy-min-rate", "20MiB/s"},
+		} {
 			if err := set(i%3, s[0], s[1]); err != nil {
 				t.Fatal(err)
 			}
@@ -200,7 +204,7 @@ func TestSettingsAtAnyNode(t *testing.T) {
 		for _, s := range response.GetSettings() {
 			values = append(values, s.Value)
 		}
-		if got, want := strings.Join(values, " "), "1 fixed 1536KiB 1h30m0s off east off mymaster 7d none gxKE"; got != want || err != nil {
+		if got, want := strings.Join(values, " "), "1 fixed 1536KiB 20MiB 1h30m0s off east off mymaster 7d none gxKE"; got != want || err != nil {
 			t.Errorf("the settings are %q, want %q: %v", got, want, err)
 		}
 	})

@@ -41,14 +41,18 @@ type account struct {
 	load  Rate
 }
 
-// spend books work, and returns how long it must wait for the work before it.
-func (a *account) spend(now time.Time, cost Cost, limit Rate) time.Duration {
+// spend books work, and returns how long it must wait for the work before it, up to waitLimit. Work that goes on before
+// its turn does not delay later work. Otherwise hurried copies would push checks and backups below Floor.
+func (a *account) spend(now time.Time, cost Cost, limit Rate, waitLimit time.Duration) time.Duration {
 	a.spent += cost
 	if limit == 0 {
 		a.freeAt = time.Time{}
 		return 0
 	}
 	wait := min(max(a.freeAt.Sub(now), -credit), waitMax)
+	if wait > waitLimit {
+		return waitLimit
+	}
 	a.freeAt = now.Add(wait + limit.timeFor(cost))
 	return max(wait, 0)
 }
@@ -80,6 +84,7 @@ func (p *peer) current(now time.Time) Signal {
 // budget divides the controller's rate among the work that runs on a node. It is pure.
 type budget struct {
 	controller controller
+	floors     copyFloors
 	own        account
 	peers      map[raft.NodeID]*peer
 	// requestAt is when this node last served a request. peerClientsAt is when a peer last said that it has clients. Those
@@ -120,11 +125,12 @@ func (b *budget) limitFor(now time.Time, load Rate) Rate {
 }
 
 // spend books work on this node and on each of some others. It returns how long the work must wait.
-func (b *budget) spend(now time.Time, cost Cost, others []raft.NodeID) time.Duration {
-	wait := b.own.spend(now, cost, b.limitFor(now, b.own.load))
+func (b *budget) spend(now time.Time, stage Stage, cost Cost, others []raft.NodeID) time.Duration {
+	waitLimit := b.floors.spend(now, stage, cost)
+	wait := b.own.spend(now, cost, b.limitFor(now, b.own.load), waitLimit)
 	for _, id := range others {
 		p := b.peer(id)
-		wait = max(wait, p.spend(now, cost, p.current(now).Limit))
+		wait = max(wait, p.spend(now, cost, p.current(now).Limit, waitLimit))
 	}
 	return wait
 }

@@ -14,6 +14,11 @@
 // the rate. Late wake-ups reveal every shortage of processors: the node's own load, other processes on the machine, and
 // a container's quota. The rate never falls below [Floor], so all work ends.
 //
+// # A minimum rate for copies
+//
+// An operator may give copies a higher floor; see [Pacer.SetCopyMinRate]. A step of a copy then goes on when the budget
+// or the floor of its [Stage] allows it, whichever is sooner. Other work keeps its part of the budget.
+//
 // # Work for other nodes
 //
 // A follower cannot delay the entries of a move, because the writes of clients are in the same log. So its leader waits

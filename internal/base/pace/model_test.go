@@ -28,6 +28,7 @@ type modelNode struct {
 type modelJob struct {
 	node      raft.NodeID
 	followers []raft.NodeID
+	stage     Stage
 	cost      Cost
 	nextAt    time.Time
 	done      Cost
@@ -89,7 +90,7 @@ func (m *model) runJobs() {
 		for _, id := range j.followers {
 			m.nodes[id].machine.work += j.cost
 		}
-		j.nextAt = m.now.Add(m.nodes[j.node].spend(m.now, j.cost, j.followers))
+		j.nextAt = m.now.Add(m.nodes[j.node].spend(m.now, j.stage, j.cost, j.followers))
 	}
 }
 

@@ -54,18 +54,18 @@ func (p *Pacer) lock() time.Time {
 // If the step causes the same work on other nodes, such as a group's followers, Spend waits for their budgets too. It
 // waits for 2 s at most, and returns the error of ctx if that has ended.
 func (p *Pacer) Spend(ctx context.Context, cost Cost, others ...raft.NodeID) error {
-	return tick.Sleep(ctx, p.book(cost, others))
+	return p.SpendOnCopy(ctx, notACopy, cost, others...)
 }
 
-// book is Spend, but returns the wait.
-func (p *Pacer) book(cost Cost, others []raft.NodeID) time.Duration {
+// book is SpendOnCopy, but returns the wait.
+func (p *Pacer) book(stage Stage, cost Cost, others []raft.NodeID) time.Duration {
 	if p == nil || cost <= 0 {
 		return 0
 	}
 	now := p.lock()
 	defer p.mu.Unlock()
 	p.activateLocked()
-	wait := p.budget.spend(now, cost, others)
+	wait := p.budget.spend(now, stage, cost, others)
 	p.waits.Note(now, wait)
 	return wait
 }
@@ -78,14 +78,7 @@ func (p *Pacer) activateLocked() {
 }
 
 // Limit returns the rate at which work on this node and on some others may run now.
-func (p *Pacer) Limit(others ...raft.NodeID) Rate {
-	if p == nil {
-		return 0
-	}
-	now := p.lock()
-	defer p.mu.Unlock()
-	return p.budget.lowestLimit(now, others)
-}
+func (p *Pacer) Limit(others ...raft.NodeID) Rate { return p.CopyLimit(notACopy, others...) }
 
 // NoteRequest records that the node works for a client. It is cheap enough for every request.
 func (p *Pacer) NoteRequest() {

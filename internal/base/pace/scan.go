@@ -20,6 +20,7 @@ type Scan struct {
 
 	pacer *Pacer
 	ctx   context.Context
+	stage Stage
 	// unbooked is the work since the last pause.
 	unbooked Cost
 }
@@ -30,7 +31,7 @@ func (p *Pacer) NewScan(ctx context.Context) *Scan { return &Scan{pacer: p, ctx:
 // Read counts a record with the given size of key and value, and may pause. It is cheap enough for every record.
 func (s *Scan) Read(bytes int) {
 	if s.unbooked += Read(1, bytes); s.unbooked >= sliceCost && s.pacer != nil {
-		s.pause(s.pacer.book(s.unbooked, nil))
+		s.pause(s.pacer.book(s.stage, s.unbooked, nil))
 		s.unbooked = 0
 	}
 }

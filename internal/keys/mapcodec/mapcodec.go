@@ -28,7 +28,7 @@ func EncodeForNodes(m *shardmap.Map) *flotillav1.ShardMap {
 // Encode returns m as a protobuf message, without the users and the holds.
 func Encode(m *shardmap.Map) *flotillav1.ShardMap {
 	message := &flotillav1.ShardMap{ClusterId: m.ClusterID, Revision: m.Revision, ConfigNum: uint64(m.Config), Level: m.Level,
-		Replicas: m.GroupReplicas, CopyRate: m.CopyRate, VerifyEveryMs: uint64(m.VerifyEvery.Milliseconds()),
+		Replicas: m.GroupReplicas, CopyRate: m.CopyRate, CopyMinRate: m.CopyMinRate, VerifyEveryMs: uint64(m.VerifyEvery.Milliseconds()),
 		RightsTimeoutMs: uint64(m.RightsTimeout.Milliseconds()), MasterName: m.MasterName, ClusterName: m.ClusterName, Hash: flotillav1.KeyHash(m.Hash),
 		KeyspaceEvents: m.KeyspaceEvents}
 	assignments := make([]flotillav1.Assignment, len(m.Shards))
@@ -87,6 +87,7 @@ func decode(message *flotillav1.ShardMap) *shardmap.Map {
 
 		GroupReplicas:  message.GetReplicas(),
 		CopyRate:       message.GetCopyRate(),
+		CopyMinRate:    message.GetCopyMinRate(),
 		RightsTimeout:  time.Duration(min(message.GetRightsTimeoutMs(), millisecondsMax)) * time.Millisecond,
 		MasterName:     message.GetMasterName(),
 		ClusterName:    message.GetClusterName(),

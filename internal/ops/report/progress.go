@@ -96,7 +96,7 @@ func copyProgress(reported *flotillav1.CopyProgress, isPaused bool) *Progress {
 		p.Text += fmt.Sprintf(", %s/s, %s to go", bytesize.Text(p.BytesPerS), timeLeft(milliseconds(p.LeftMs)))
 	}
 	if p.SlowedNodes = reported.SlowedNodes; len(p.SlowedNodes) > 0 {
-		p.Text += "; slowed for clients on " + CountWithNoun(len(p.SlowedNodes), "node")
+		p.Text += "; slowed for clients on " + CountWithNoun(len(p.SlowedNodes), "node") + " (see the setting copy-min-rate)"
 	}
 	if p.RateLimitedNodes = reported.RateLimitedNodes; len(p.RateLimitedNodes) > 0 {
 		p.Text += "; limited by copy-rate on " + CountWithNoun(len(p.RateLimitedNodes), "node")

@@ -217,7 +217,8 @@
 //	               MissingRights if one is set
 //	'p' user       id u, name t, rules t, revision u; likewise
 //	't' 0          auto groups b, paused b, copy rate u, leader zone t, rights timeout u, master name t;
-//	               from level 4 on. From level 5 on, then verify every i unless it is the default
+//	               from level 4 on. From level 5 on, then verify every i, cluster name t and hash,
+//	               keyspace events t, and copy min rate u, up to the last that is not the default
 //	'r' receipt    number u, id u, subject t, config u, move u, group u*, deleted u, groups fixed b, note t; likewise
 //	'x' node       failures: id u, number u, cause t, count u, since i, time i*; from level 5 on
 //	'u' group      in doubt: id u, members b, flags b (1 settled, 2 told), missing shard u*, shard to remake u*

@@ -20,6 +20,8 @@ func drawLevel8(h *history, c Command) Command {
 		return h.asOrder(MissingRights{Users: h.intN(2) == 0, Enforcement: h.intN(2) == 0})
 	case 1:
 		return h.asOrder(Set{Name: SettingKeyspaceEvents, Text: pick(h, []string{"", "AKE", "Ex", "?"})})
+	case 2:
+		return h.asOrder(Set{Name: SettingCopyMinRate, Number: pick(h, []uint64{0, 1, 50 << 20, 1 << 41})})
 	}
 	return c
 }

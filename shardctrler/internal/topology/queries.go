@@ -272,6 +272,7 @@ func (s *State) Map() *shardmap.Map {
 	m.VerifyEvery = s.VerifyEvery()
 	m.ClusterName, m.Hash = s.Policy.ClusterName, s.Policy.Hash
 	m.KeyspaceEvents = s.Policy.KeyspaceEvents
+	m.CopyMinRate = s.Policy.CopyMinRate
 	for _, g := range s.Groups {
 		m.Groups = append(m.Groups, shardmap.Group{ID: g.ID, Members: g.Members, Preferred: FirstToAsk(s, g), Epoch: g.Epoch})
 	}

@@ -33,7 +33,7 @@ func Rebuild(w RecordWriter, m *shardmap.Map, index raft.Index, now int64) error
 	d.rebuildUsers(m.Access)
 	d.Policy = Policy{
 		Replicas: uint64(m.GroupReplicas), Groups: uint64(len(DataGroups(&d.State))), Paused: true,
-		CopyRate: m.CopyRate, RightsTimeout: uint64(m.RightsTimeout.Milliseconds()), MasterName: m.MasterName,
+		CopyRate: m.CopyRate, CopyMinRate: m.CopyMinRate, RightsTimeout: uint64(m.RightsTimeout.Milliseconds()), MasterName: m.MasterName,
 		VerifyEvery: cmp.Or(m.VerifyEvery.Milliseconds(), -1), ClusterName: m.ClusterName, Hash: m.Hash, KeyspaceEvents: m.KeyspaceEvents,
 	}
 	d.Holds = Holds{Pause: m.Holds.Pause, Cancellation: m.Holds.Cancellation}

@@ -202,7 +202,7 @@ func (c *codec) record(s *State, k recordKey) bool {
 	case recordSettings:
 		c.settings(&s.Policy)
 		// The fields of later levels are left out while they are unused, so that earlier releases write the same bytes.
-		usesLevel8 := s.Policy.KeyspaceEvents != ""
+		usesLevel8 := s.Policy.KeyspaceEvents != "" || s.Policy.CopyMinRate != 0
 		usesLevel6 := s.Policy.ClusterName != "" || s.Policy.Hash != shardmap.XXHash || usesLevel8
 		if s.Policy.VerifyEvery != 0 || usesLevel6 || c.hasMore() {
 			c.fields(&s.Policy.VerifyEvery)
@@ -212,6 +212,9 @@ func (c *codec) record(s *State, k recordKey) bool {
 		}
 		if usesLevel8 || c.hasMore() {
 			c.fields(&s.Policy.KeyspaceEvents)
+		}
+		if s.Policy.CopyMinRate != 0 || c.hasMore() {
+			c.fields(&s.Policy.CopyMinRate)
 		}
 		return s.Policy != Policy{Replicas: s.Policy.Replicas, Groups: s.Policy.Groups, ReplaceAfter: s.Policy.ReplaceAfter}
 	}

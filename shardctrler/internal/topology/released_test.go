@@ -40,7 +40,7 @@ var furtherHistories = []struct {
 }{
 	{6, drawLevel6, []uint64{0x15f58176deb7e3b9, 0x3ad9cb0dfbac559a, 0x79156b011a0ccfb8}}, // 0.6.0
 	{7, drawLevel7, []uint64{0x63b7f97029210dcf, 0x2bd441a225d53638, 0xa174e2a434fa3ee7}}, // 0.7.0
-	{8, drawLevel8, []uint64{0x6bdcb1b5210fd747, 0xee387a06eab3da46, 0x049db461e0a54cbc}}, // 0.8.0; these may change until it is released
+	{8, drawLevel8, []uint64{0x27aea25b82449db7, 0x8e521bb75acbc4b5, 0xbaf799921c51c7b8}}, // 0.8.0; these may change until it is released
 }
 
 // releasedScripts holds the hashes of the scripted histories, as release 0.7.0 computes them unless a row names another.

@@ -50,6 +50,9 @@ type Policy struct {
 	// KeyspaceEvents selects the keyspace notifications of the Redis port; see keyevents.Classes.Stored. It is empty if it
 	// was never set, and below feature level 8.
 	KeyspaceEvents string
+	// CopyMinRate is the rate below which no node slows its copies down for clients, in bytes per second. It is 0 if it is
+	// off, and below feature level 8.
+	CopyMinRate uint64
 }
 
 // ReplaceAfterDefault is the default of Policy.ReplaceAfter.
@@ -103,6 +106,7 @@ const (
 	SettingReplicas       = "replicas"
 	SettingGroups         = "groups"
 	SettingCopyRate       = "copy-rate"
+	SettingCopyMinRate    = "copy-min-rate"
 	SettingReplaceAfter   = "replace-after"
 	SettingBalancing      = "balancing"
 	SettingLeaderZone     = "leader-zone"
@@ -123,6 +127,8 @@ func (p Policy) Setting(name string) string {
 		return Choose(p.AutoGroups, "auto", "fixed")
 	case SettingCopyRate:
 		return Choose(p.CopyRate == 0, "default", bytesize.ExactText(p.CopyRate))
+	case SettingCopyMinRate:
+		return Choose(p.CopyMinRate == 0, "off", bytesize.ExactText(p.CopyMinRate))
 	case SettingReplaceAfter:
 		return ReplaceAfter(p).String()
 	case SettingBalancing:
@@ -186,7 +192,7 @@ func (s *State) CheckSettingLevel(name string) error {
 		return ErrNoChecksYet
 	case name == SettingClusterName && !s.Has(protocol.Level6):
 		return Stalef("a name for the cluster needs feature level 6: upgrade all nodes to release 0.6.0 or later, and run flotilla upgrade finish")
-	case name == SettingKeyspaceEvents && !s.Has(protocol.Level8):
+	case (name == SettingKeyspaceEvents || name == SettingCopyMinRate) && !s.Has(protocol.Level8):
 		return Stalef("%s needs feature level 8: upgrade all nodes to release 0.8.0 or later, and run flotilla upgrade finish", name)
 	}
 	return nil
@@ -206,6 +212,12 @@ func WithSetting(p Policy, c Set) (Policy, error) {
 				bytesize.ExactText(c.Number), bytesize.ExactText(copyRateMin), bytesize.ExactText(copyRateMax))
 		}
 		p.CopyRate = c.Number
+	case SettingCopyMinRate:
+		if c.Number != 0 && (c.Number < copyRateMin || c.Number > copyRateMax) {
+			return p, Invalidf("copy-min-rate %s: want %s to %s, or off",
+				bytesize.ExactText(c.Number), bytesize.ExactText(copyRateMin), bytesize.ExactText(copyRateMax))
+		}
+		p.CopyMinRate = c.Number
 	case SettingReplaceAfter:
 		if c.Number < uint64(replaceAfterMin.Milliseconds()) || c.Number > uint64(replaceAfterMax.Milliseconds()) {
 			return p, Invalidf("replace-after: want %v to %v", replaceAfterMin, replaceAfterMax)

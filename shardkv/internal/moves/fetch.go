@@ -18,6 +18,8 @@ type fetch struct {
 	askedAt time.Time
 	// isAhead is true while a request is in flight that lets earlier pages enter the window meanwhile.
 	isAhead bool
+	// turnBytes is how much must still arrive before the import waits for the rate again; see Importer.waitForTurn.
+	turnBytes int
 }
 
 // take removes the first page and returns it, or nil. If the next one is damaged, the rest must be fetched again.
@@ -57,7 +59,7 @@ func (v *Importer) responseCredit(target Target) int {
 
 // askForCopy asks for the next pages of the source's copy, unless that would exceed the rate.
 func (v *Importer) askForCopy(now time.Time, target Target, position []byte) Action {
-	if delay := v.pace().Delay(now); delay > 0 {
+	if delay := v.waitForTurn(now, target); delay > 0 {
 		return Action{Delay: delay}
 	}
 	return v.askForPages(now, target, flotillav1.PullRequest_WANT_SCAN, position)

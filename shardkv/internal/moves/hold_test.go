@@ -141,7 +141,7 @@ func newCatchingUp(level uint32) *catchingUp {
 // fetch gives the move of a shard a page if it asks for one. Otherwise it returns how long that move waits.
 func (c *catchingUp) fetch(shard shardmap.ShardID, progress machine.Import) time.Duration {
 	importer := c.Importer(ImportID{Shard: shard}, 0)
-	action := importer.Next(c.now, Target{ImportStatus: importing(progress), Level: c.level})
+	action := importer.Next(c.now, Target{ImportStatus: importing(progress), Level: c.level, PageBytes: 1 << 10})
 	if action.Request != nil {
 		items := []*flotillav1.MoveItem{{Kind: 'k', Name: []byte("k"), Stored: make([]byte, 1<<10-1)}}
 		importer.OnResponse(c.now, action.Request, &flotillav1.PullResponse{Items: items, Checksum: wireform.ItemsChecksum(items), Level: c.level})

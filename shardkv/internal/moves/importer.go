@@ -159,6 +159,10 @@ type Target struct {
 	IsHeld bool
 	// HasClients is true if the node's background work has to yield to clients.
 	HasClients bool
+	// IsBelowMinRate is true if the node's first copies are slower than the operator has asked for.
+	IsBelowMinRate bool
+	// PageBytes is the size of the pages that the node asks for. 0 means PageBytesDefault.
+	PageBytes int
 	// PacedRate is how many bytes a second the pace lets the group store, or 0 if there is no limit.
 	PacedRate int64
 	// ResponseBytes limits the credits for responses. All imports of the node share it.
@@ -397,8 +401,7 @@ func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, page *Page
 	}
 	switch {
 	case q.GetWant() == flotillav1.PullRequest_WANT_SCAN:
-		// The time of the request counts towards the pause after it. Otherwise the rate would never be reached.
-		v.pace().CountData(v.fetch.askedAt, PageBytes(r))
+		v.countCopied(PageBytes(r))
 		if !v.phase.isServed() {
 			v.phase = copying
 		}

@@ -1,6 +1,7 @@
 package moves
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/copyrate"
@@ -15,6 +16,30 @@ func (v *Importer) pace() *copyrate.Limiter {
 		return new(copyrate.Limiter)
 	}
 	return &v.node.pace
+}
+
+// waitForTurn returns how long the request for the next page of the copy must wait for the rate. If that is 0, the import
+// has a turn, which lasts until half a page has arrived.
+//
+// A page has less if the source has skipped many keys that clients have just written. If the next request waited for the
+// bytes of other imports, clients could add keys faster than the source skips them. With turns, the number of waits depends
+// only on the size that the shard had when the move began.
+func (v *Importer) waitForTurn(now time.Time, target Target) time.Duration {
+	if v.fetch.turnBytes > 0 {
+		return 0
+	}
+	delay := v.pace().Delay(now)
+	if delay == 0 {
+		v.fetch.turnBytes = cmp.Or(target.PageBytes, PageBytesDefault) / 2
+	}
+	return delay
+}
+
+// countCopied counts a page of the copy against the rate and the turn.
+func (v *Importer) countCopied(bytes int) {
+	v.fetch.turnBytes -= bytes
+	// The time of the request counts towards the pause after it. Otherwise the rate would never be reached.
+	v.pace().CountData(v.fetch.askedAt, bytes)
 }
 
 // rateShare returns this import's part of the copy rate or of the pace, whichever is lower, or 0 if neither applies.

@@ -62,8 +62,9 @@ func (v *Importer) hasRoomInWindow(target Target) bool {
 	w := &v.window
 	isNodeFull := w.nodeBytes != nil && *w.nodeBytes >= nodeWindowBytesMax
 	// A client's write waits behind all chunks in the log, apart from those that are on the wire. During a later attempt
-	// no group may be serving the shard, and speed matters more.
-	yields := target.HasClients && target.Import.Attempt == 1
+	// no group may be serving the shard, and speed matters more. So it does below the rate that the operator has asked for.
+	isHurried := target.IsBelowMinRate && !target.Import.HasAllChunks
+	yields := target.HasClients && target.Import.Attempt == 1 && !isHurried
 	hasRoom := !yields && w.chunks < windowChunksMax && w.bytes < windowBytesMax
 	hasCredit := w.chunks < creditChunksMax && w.bytes < w.credit.within(v.rateShare(target), v.links.chunkTime())
 	return w.chunks == 0 || (!isNodeFull && (hasRoom || hasCredit))

@@ -50,6 +50,9 @@ and does not wait for the copies that follow from it, unless you use --wait.
                  and with which it takes in shards. default: 256MiB for
                  replicas, and no limit for shards. Copies also slow down by
                  themselves for clients.
+  copy-min-rate  Bytes a second, such as 50MiB, below which a node does not slow
+                 its copies down for clients, whose requests then take longer.
+                 A lower copy-rate wins. off: clients come first.
   replace-after  How long a node must be down before its replicas are rebuilt on
                  other nodes, such as 30m.
   balancing      off: shards, replicas and leaders move only for repairs and for

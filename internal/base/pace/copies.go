@@ -1,0 +1,115 @@
+package pace
+
+import (
+	"context"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// Stage is a kind of work that a copy of a shard or of a replica causes at a node.
+type Stage int
+
+// Each stage has its own floor, so a node that takes part in several stages keeps the minimum rate in each.
+const (
+	// notACopy is all other background work.
+	notACopy Stage = iota
+	// Checking is the reading of data for a digest or a comparison, before or after it is copied.
+	Checking
+	// SendingShard is the work of a move at the source's leader.
+	SendingShard
+	// StoringShard is the work of a move at the target's leader and its followers.
+	StoringShard
+	// SendingReplica is the work of a snapshot at its sender and its receiver.
+	SendingReplica
+	stageCount
+)
+
+// floorCredit is how much unused time a floor saves up. The floors matter on a busy machine, whose timers fire late.
+const floorCredit = 100 * time.Millisecond
+
+// copyFloors lets the steps of copies go on at a minimum rate, however low the budget is. It is pure. The zero value has
+// no minimum.
+type copyFloors struct {
+	bytesPerSecond int64
+	// freeAt is when each stage's floor has covered all of its work so far.
+	freeAt [stageCount]time.Time
+}
+
+// rate returns the floor of a stage, or 0 if it has none. All stages of a move get the rate of the most costly one, so
+// that the others do not delay it.
+func (f *copyFloors) rate(stage Stage) Rate {
+	switch stage {
+	case notACopy:
+		return 0
+	case SendingReplica:
+		return Rate(Stream(1)) * Rate(f.bytesPerSecond)
+	}
+	return Rate(Write(1)) * Rate(f.bytesPerSecond)
+}
+
+// spend books work, and returns how long it must wait at most.
+func (f *copyFloors) spend(now time.Time, stage Stage, cost Cost) time.Duration {
+	rate := f.rate(stage)
+	if rate == 0 {
+		return waitMax
+	}
+	wait := min(max(f.freeAt[stage].Sub(now), -floorCredit), waitMax)
+	f.freeAt[stage] = now.Add(wait + rate.timeFor(cost))
+	return max(wait, 0)
+}
+
+// SetCopyMinRate sets the bytes a second below which copies do not pause, including running ones. 0 means that only
+// Floor applies.
+func (p *Pacer) SetCopyMinRate(bytesPerSecond int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if bytesPerSecond = min(max(bytesPerSecond, 0), int64(rateMax)); bytesPerSecond != p.budget.floors.bytesPerSecond {
+		p.budget.floors = copyFloors{bytesPerSecond: bytesPerSecond}
+	}
+}
+
+// SpendOnCopy is Spend for a step of a copy.
+func (p *Pacer) SpendOnCopy(ctx context.Context, stage Stage, cost Cost, others ...raft.NodeID) error {
+	return tick.Sleep(ctx, p.book(stage, cost, others))
+}
+
+// NewCopyScan is NewScan for the stage Checking of a copy.
+func (p *Pacer) NewCopyScan(ctx context.Context) *Scan {
+	return &Scan{pacer: p, ctx: ctx, stage: Checking}
+}
+
+// CopyLimit is Limit for a stage of copies.
+func (p *Pacer) CopyLimit(stage Stage, others ...raft.NodeID) Rate {
+	if p == nil {
+		return 0
+	}
+	now := p.lock()
+	defer p.mu.Unlock()
+	if limit := p.budget.lowestLimit(now, others); limit > 0 {
+		return max(limit, p.budget.floors.rate(stage))
+	}
+	return 0
+}
+
+// IsRaised reports whether the rate of SetCopyMinRate lets a stage of copies run faster than other work.
+func (p *Pacer) IsRaised(stage Stage, others ...raft.NodeID) bool {
+	if p == nil {
+		return false
+	}
+	now := p.lock()
+	defer p.mu.Unlock()
+	limit := p.budget.lowestLimit(now, others)
+	return limit > 0 && p.budget.floors.rate(stage) > limit
+}
+
+// IsBelowMinRate reports whether a stage of copies has recently been slower than the rate of SetCopyMinRate.
+func (p *Pacer) IsBelowMinRate(stage Stage) bool {
+	if p == nil {
+		return false
+	}
+	now := p.lock()
+	defer p.mu.Unlock()
+	return p.budget.floors.rate(stage) > 0 && p.budget.floors.freeAt[stage].Before(now)
+}
