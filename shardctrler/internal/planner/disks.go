@@ -29,6 +29,8 @@ type space struct {
 	capacity int64
 	// storedBytes is the size of the node's replicas.
 	storedBytes int64
+	// receivedBytes is the space that unfinished copies take. It is 0 below feature level 6.
+	receivedBytes int64
 	// spareBytes is the free space below fillMax. It is negative if the disk is fuller than that.
 	spareBytes int64
 	// lendableBytes is the space that shard moves may use temporarily: lendablePart of the free space above the
@@ -45,7 +47,7 @@ type space struct {
 	releasedBytes int64
 }
 
-// measure sets the capacity and the spare bytes. The field storedBytes must already be set.
+// measure sets the capacity and the spare bytes. The fields storedBytes and receivedBytes must already be set.
 func (s *space) measure(d topology.Disk) {
 	if d.Total == 0 {
 		s.spareBytes = unlimitedRoom
@@ -54,7 +56,7 @@ func (s *space) measure(d topology.Disk) {
 	free, total := int64(min(d.Free, unlimitedRoom)), int64(min(d.Total, unlimitedRoom))
 	// Limit the capacity to twice the space that the node can use, because other programs may fill most of the disk. A
 	// laptop's disk may be 90 % full, and still have room for a thousand times the node's data.
-	s.capacity = max(1, min(total, 2*(s.storedBytes+free)))
+	s.capacity = max(1, min(total, 2*(s.storedBytes+s.receivedBytes+free)))
 	s.spareBytes = free - max(int64((1-fillMax)*float64(s.capacity)), int64(min(d.Reserve, unlimitedRoom)))
 	s.lendableBytes = int64(lendablePart * float64(free-int64(min(d.Reserve, unlimitedRoom))))
 }

@@ -21,6 +21,7 @@ const historiesDefault = 120
 var (
 	historiesFlag    = flag.Uint64("histories", historiesDefault, "how many histories TestPlansInAnyHistory plays")
 	firstHistoryFlag = flag.Uint64("first-history", 0, "the seed of the first of them")
+	shortenFlag      = flag.Bool("shorten", false, "whether a single history that fails is shown without its needless events")
 )
 
 // After any failures and orders, the cluster comes to rest with its goals reached, or the planner names a true obstacle.
@@ -28,7 +29,7 @@ var (
 func TestPlansInAnyHistory(t *testing.T) { playHistories(t, *firstHistoryFlag, *historiesFlag) }
 
 func playHistories(t *testing.T, first, count uint64) {
-	applied, failed := make(map[string]int), make(map[string][]uint64)
+	applied := make(map[string]int)
 	for seed := first; seed < first+count; seed++ {
 		h := drawHistory(seed)
 		w, v := h.play()
@@ -38,12 +39,14 @@ func playHistories(t *testing.T, first, count uint64) {
 			}
 			continue
 		}
-		if failed[v.format] = append(failed[v.format], seed); len(failed[v.format]) > 1 {
-			t.Errorf("history %d: %.300s", seed, v.text)
+		if count > 1 {
+			t.Errorf("history %d: %s\nFor its events, run the test with -first-history=%[1]d -histories=1 -shorten", seed, v.text)
 			continue
 		}
-		w, v = h.shortened(v).play()
-		t.Errorf("history %d: %s\nReplay it with -first-history=%[1]d -histories=1. Without the needless events, it is:\n%[3]s", seed, v.text, w.story())
+		if *shortenFlag {
+			w, v = h.shortened(v).play()
+		}
+		t.Errorf("history %d: %s\n%s", seed, v.text, w.story())
 	}
 	if count < historiesDefault || t.Failed() {
 		return

@@ -4,6 +4,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -107,6 +108,10 @@ func layoutOf(s *topology.State, o topology.Observed) layout {
 	}
 	l.addShards(s)
 	l.addReplicas(s)
+	// A scene stores the progress of copies from level 6 on.
+	if s.Has(protocol.Level6) {
+		l.addReceived(s, o)
+	}
 	l.addDisks(s, o)
 	l.addMoves(s)
 	return l
@@ -205,6 +210,27 @@ func (l *layout) undoRelease(group raft.GroupID, node raft.NodeID) {
 	n := l.nodeUse(node)
 	n.add(l.groupUse(group).replicaWeight, 1)
 	n.releasedBytes -= l.groupUse(group).assignedBytes
+}
+
+// addReceived counts what unfinished copies have written. Otherwise that would look like the data of other programs, and
+// a disk would seem to shrink under a large copy.
+func (l *layout) addReceived(s *topology.State, o topology.Observed) {
+	for _, g := range o.Groups {
+		for _, m := range g.Members {
+			if m.Learner {
+				l.nodeUse(m.Node).receivedBytes += topology.Choose(isCaughtUp(m), l.groupUse(g.ID).servedBytes, m.WrittenBytes)
+			}
+		}
+	}
+	for _, m := range s.MovesUnderWay() {
+		holder, bytes := m.To, writtenBytesOf(&o, m.ID, l.sizes.bytes[m.Shard])
+		if m.State == topology.MoveServed {
+			holder, bytes = m.From, l.sizes.bytes[m.Shard]
+		}
+		for _, id := range l.groupUse(holder).nodes {
+			l.nodeUse(id).receivedBytes += bytes
+		}
+	}
 }
 
 // sameSizeTolerance is the fraction of the median disk by which disks may differ and still count as equal.

@@ -252,8 +252,7 @@ func (view *clusterView) wantedSize(g topology.Group, voters []topology.Observed
 	if keptVoters+freeNodes >= len(voters) {
 		return len(voters)
 	}
-	// If all voters leave, one free node is enough to end their drain.
-	size := max(keptVoters, min(freeNodes, 1))
+	size := max(keptVoters, 1)
 	if keptVoters+view.countFreeWhenBack(voters) >= ConfigReplicasMin && len(voters) >= ConfigReplicasMin {
 		// The restart of a free node must not leave the group unable to survive a failure.
 		size = max(size, ConfigReplicasMin)

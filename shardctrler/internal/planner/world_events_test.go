@@ -67,7 +67,7 @@ func (w *wideWorld) fillDisks() {
 	}
 	fullest, degree := 0.0, oneOf(w.rng, 0.001, 0.05, 0.2, 0.4, 0.6, 0.8, 0.9)
 	for id, bytes := range w.usedBytes() {
-		fullest = max(fullest, float64(bytes)/float64(w.hardware(id).Disk.Total))
+		fullest = max(fullest, float64(bytes)/float64(w.hardware(id).Disk.Free))
 	}
 	for i, bytes := range w.shardBytes {
 		if fullest > 0 {
@@ -75,6 +75,15 @@ func (w *wideWorld) fillDisks() {
 		}
 	}
 	w.note("the fullest disk is filled to %g", degree)
+}
+
+// drawOtherPrograms lets other programs take a part of a disk's free space, or all but the reserve.
+func (w *wideWorld) drawOtherPrograms() {
+	id := oneOf(w.rng, w.allNodes()...)
+	disk := &w.hardware(id).Disk
+	used := min(disk.Total, uint64(w.usedBytes()[id])+disk.Reserve)
+	disk.Free = used + (disk.Total-used)*oneOf[uint64](w.rng, 0, 1, 4, 10)/10
+	w.note("other programs leave node %d %d of %d MiB", id, disk.Free/mb, disk.Total/mb)
 }
 
 // drawEvent lets something happen, and then the cluster run for a while. Both depend only on the seed and the world.
@@ -90,7 +99,7 @@ func (w *wideWorld) drawEvent(seed uint64) {
 		w.drawSecondThought()
 	default:
 		oneOf(w.rng, w.drawJoin, w.drawJoin, w.drawJoin, w.drawCrash, w.drawCrash, w.drawLostZone, w.drawLostDisk, w.drawReturn, w.drawReturn,
-			w.drawNewZone, w.drawProbation, w.fillDisks, w.drawLoads)()
+			w.drawNewZone, w.drawProbation, w.fillDisks, w.drawOtherPrograms, w.drawLoads)()
 	}
 	w.commitProposed()
 	switch roll := w.rng.IntN(10); {

@@ -155,8 +155,9 @@ func (w *wideWorld) sizeOf(id raft.GroupID) int64 {
 	return max(assigned, w.groupBytes()[id])
 }
 
-// fillWith returns how full a disk would be with further bytes, and with the rest of the copies that have begun.
-func (w *wideWorld) fillWith(id raft.NodeID, bytes int64) float64 {
+// takenWith returns the space that a node would use with further bytes. Like the planner, it errs on the safe side: a copy
+// that has begun counts in full, in addition to what it has written.
+func (w *wideWorld) takenWith(id raft.NodeID, bytes int64) int64 {
 	bytes += w.usedBytes()[id]
 	for _, g := range w.state.Groups {
 		if slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == id && m.Learner }) {
@@ -168,5 +169,12 @@ func (w *wideWorld) fillWith(id raft.NodeID, bytes int64) float64 {
 			bytes += w.shardBytes[m.Shard]
 		}
 	}
-	return float64(bytes) / float64(w.hardware(id).Disk.Total)
+	return bytes
+}
+
+// fillWith is like takenWith, as a part of the disk.
+func (w *wideWorld) fillWith(id raft.NodeID, bytes int64) float64 {
+	// If other programs use most of a disk, the limit of 85 % becomes 70 % of the space that they leave.
+	disk := w.hardware(id).Disk
+	return 1 - float64(int64(disk.Free)-w.takenWith(id, bytes))/float64(min(disk.Total, 2*max(disk.Free, uint64(w.usedBytes()[id]))))
 }

@@ -181,7 +181,7 @@ func (w *wideWorld) obstacleOfWarning(text string) namedObstacle {
 		}
 		return namedObstacle{isTrue: len(unpins) > 0, remove: w.ordering(unpins...)}
 	case says("a disk would be"), says("its disk would be"):
-		return w.fullDisks(largest, slices.DeleteFunc(w.allNodes(), func(id raft.NodeID) bool { return w.fillWith(id, largest) < worldFillMax })...)
+		return w.fullDisks(largest, slices.DeleteFunc(w.allNodes(), func(id raft.NodeID) bool { return !w.fullDisks(largest, id).isTrue })...)
 	}
 	return namedObstacle{}
 }
@@ -214,7 +214,11 @@ func (w *wideWorld) fullDisks(bytes int64, nodes ...raft.NodeID) namedObstacle {
 			disk.Free = disk.Total
 		}
 	}
-	return namedObstacle{remove: enlarge}.orIf(func(id raft.NodeID) bool { return w.fillWith(id, bytes) >= worldFillMax }, nodes)
+	isFull := func(id raft.NodeID) bool {
+		disk := w.hardware(id).Disk
+		return w.fillWith(id, bytes) >= worldFillMax || w.takenWith(id, bytes) >= int64(disk.Free)-int64(disk.Reserve)
+	}
+	return namedObstacle{remove: enlarge}.orIf(isFull, nodes)
 }
 
 // downNodes is true if one of the selected nodes does not run. Those that cannot return are removed.

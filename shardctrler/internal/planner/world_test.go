@@ -291,7 +291,7 @@ func (w *wideWorld) commitProposed() {
 }
 
 // worldStepsMax is several times what the largest world needs to move all its data.
-const worldStepsMax = 3000
+const worldStepsMax = 1000
 
 // runWhileBusy takes steps until one has no effect, and reports whether any had.
 func (w *wideWorld) runWhileBusy() bool {
