@@ -39,9 +39,14 @@ func someOf[T any](rng *rand.Rand, values []T) (some []T) {
 func drawWorld(fail func(string, ...any), seed uint64) *wideWorld {
 	rng := rand.New(rand.NewPCG(seed, 1))
 	replicas := oneOf(rng, 3, 1+rng.IntN(topology.ReplicasMax), 1+rng.IntN(topology.ReplicasMax))
-	spec := worldSpec{isIdle: rng.IntN(2) == 0, storesScenes: rng.IntN(8) == 0, init: topology.Init{
-		Level: oneOf[uint32](rng, protocol.Level7, protocol.Level8), Shards: oneOf[uint64](rng, 8, 16, 32, 32, 64), Hash: oneOf(rng, shardmap.XXHash, shardmap.Slots),
-		Replicas: uint64(replicas), Groups: 1 + rng.Uint64N(8), AutoGroups: rng.IntN(2) == 0,
+	shards := oneOf[uint64](rng, 1<<rng.IntN(4), 16, 32, 32, 64)
+	if rng.IntN(40) == 0 {
+		// More shards move than the planner records at once.
+		shards = 2 * topology.MovesMax
+	}
+	spec := worldSpec{copiesMax: oneOf[uint64](rng, 0, 0, 0, 4), isIdle: rng.IntN(2) == 0, storesScenes: rng.IntN(8) == 0, init: topology.Init{
+		Level: oneOf[uint32](rng, protocol.Level7, protocol.Level8), Shards: shards, Hash: oneOf(rng, shardmap.XXHash, shardmap.Slots),
+		Replicas: uint64(replicas), Groups: 1 + rng.Uint64N(min(shards, oneOf[uint64](rng, 4, 8, 8, 24))), AutoGroups: rng.IntN(2) == 0,
 	}}
 	// A letter is a zone, and a space stands for none.
 	zones := oneOf(rng, " ", "a", "ab", "abc", "abc", "aabbc", "aaaabc", "abcde", "abc ", "a  ")
@@ -105,9 +110,11 @@ func (w *wideWorld) drawEvent(seed uint64) {
 	switch roll := w.rng.IntN(10); {
 	case roll < 2:
 	case roll < 7:
+		w.losesReports = w.rng.IntN(4) == 0
 		for range 1 + w.rng.IntN(8) {
 			w.step(worldStep)
 		}
+		w.losesReports = false
 	case roll < 9:
 		w.step(worldStep)
 		w.step(worldStep)
@@ -166,7 +173,7 @@ func (w *wideWorld) crash(nodes []raft.NodeID) {
 	}
 }
 
-// drawLostDisk destroys a disk, unless a group would lose its majority for good. Mostly the node starts again under its name.
+// drawLostDisk destroys a disk, unless a group could then not even be recovered. Mostly the node starts again under its name.
 func (w *wideWorld) drawLostDisk() {
 	n := w.node(oneOf(w.rng, w.allNodes()...))
 	w.commitProposed()
@@ -176,7 +183,9 @@ func (w *wideWorld) drawLostDisk() {
 	for _, g := range w.state.Groups {
 		pending, _ := w.state.PendingFor(g.ID)
 		recovery, _ := pending.Body.(topology.Recover)
-		if !hasMajorityOf(g.Members, survives) || recovery.Node == n.ID || w.lostDisks[n.ID] {
+		hasSurvivor := slices.ContainsFunc(votersOf(g.Members), func(m shardmap.Member) bool { return survives(m.Node) })
+		canBeRecovered := g.Born && g.ID != raft.ConfigGroup && hasSurvivor
+		if (!hasMajorityOf(g.Members, survives) && !canBeRecovered) || recovery.Node == n.ID || w.lostDisks[n.ID] {
 			return
 		}
 	}

@@ -2,6 +2,7 @@ package planner
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -67,6 +68,58 @@ func (w *wideWorld) isOverdue(id raft.NodeID, times time.Duration) bool {
 // configVotersWanted returns the fewest voters that the config group should have.
 func (w *wideWorld) configVotersWanted() int { return topology.Choose(len(w.usableNodes()) >= 3, 3, 1) }
 
+// orderedGoals remembers orders apart from the state, in case that forgets them.
+type orderedGoals struct {
+	shards   map[shardmap.ShardID]raft.GroupID
+	removals map[raft.GroupID]bool
+}
+
+// record takes an order that was accepted, and the state after it.
+func (o orderedGoals) record(s *topology.State, c topology.Command) {
+	switch c := c.(type) {
+	case topology.OrderMove:
+		o.shards[c.Shard] = c.To
+	case topology.MoveShards:
+		for _, r := range c.Shards {
+			o.shards[r.Shard] = r.To
+		}
+	case topology.CancelMove:
+		m, _ := s.Move(c.Move)
+		delete(o.shards, m.Shard)
+	case topology.RemoveGroup:
+		o.removals[c.Group] = true
+		maps.DeleteFunc(o.shards, func(_ shardmap.ShardID, to raft.GroupID) bool { return to == c.Group })
+	case topology.CancelAllMoves:
+		clear(o.shards)
+		clear(o.removals)
+	case topology.Set:
+		if s.Policy.AutoGroups {
+			// The planner decides again which groups there are.
+			clear(o.removals)
+		}
+	}
+}
+
+// stalledWork names an order or a repair that has not ended although no operator holds it, or returns "".
+func (w *wideWorld) stalledWork() string {
+	s := w.state
+	if s.Holds.Pause.IsOn() || s.Holds.Cancellation.IsOn() || len(topology.MaintenancesOf(s)) > 0 {
+		return ""
+	}
+	if w.dueBytes() > 0 {
+		return "the move of a shard"
+	}
+	for _, g := range s.Groups {
+		_, isOrdered := topology.PlacementOf(s, g.ID).Pending()
+		isData := g.ID != raft.ConfigGroup
+		mustLeave := func(m shardmap.Member) bool { return w.node(m.Node).Drain || (isData && w.isOverdue(m.Node, 1)) }
+		if isOrdered || g.Leaving || slices.ContainsFunc(g.Members, mustLeave) || (isData && len(g.Members) != int(s.Policy.Replicas)) {
+			return fmt.Sprint("the change of group ", g.ID)
+		}
+	}
+	return ""
+}
+
 // unreachedGoals describes how the cluster differs from what its orders and settings ask for.
 func (w *wideWorld) unreachedGoals() (goals []string) {
 	add := func(format string, args ...any) { goals = append(goals, fmt.Sprintf(format, args...)) }
@@ -77,6 +130,11 @@ func (w *wideWorld) unreachedGoals() (goals []string) {
 	for shard, owner := range topology.Owners(s) {
 		if group := s.Shards[shard].Group; group != owner {
 			add("shard %d is in group %d instead of %d", shard, group, owner)
+		}
+	}
+	for shard, a := range s.Shards {
+		if to := w.ordered.shards[shardmap.ShardID(shard)]; to != 0 && to != a.Group {
+			add("shard %d is not in group %d, as was ordered", shard, to)
 		}
 	}
 	if n := len(s.MovingShards()) + len(s.Operations) + len(s.Doubts); n > 0 {
@@ -110,7 +168,7 @@ func (w *wideWorld) unreachedGoalOf(g topology.Group) string {
 	}
 	_, isMoving := topology.PlacementOf(w.state, g.ID).Pending()
 	switch zone := w.state.Policy.LeaderZone; {
-	case g.Leaving || !g.Born:
+	case g.Leaving || !g.Born || w.ordered.removals[g.ID]:
 		return "is being removed or created"
 	case isMoving:
 		return "has not moved its replica"

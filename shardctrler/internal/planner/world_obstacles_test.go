@@ -58,13 +58,18 @@ func (w *wideWorld) checkRest() []namedObstacle {
 	return nil
 }
 
-// checkStalls checks the warnings of a cluster at rest: each names a cause, and there is none if all goals are reached.
+// checkStalls checks the warnings of a cluster at rest. Each names a cause. There is one if an order or a repair has
+// stalled, and none if all goals are reached.
 func (w *wideWorld) checkStalls(goals []string) {
 	var watch StallWatch
 	in := StallInput{Now: time.UnixMilli(w.clock()), State: w.state, Observed: w.observe()}
 	watch.Update(in)
 	in.Now = in.Now.Add(StallAfter)
-	for _, stall := range watch.Update(in) {
+	stalls := watch.Update(in)
+	if work := w.stalledWork(); work != "" && len(stalls) == 0 {
+		w.fail("nothing warns that %s makes no progress; unreached: %v", work, goals)
+	}
+	for _, stall := range stalls {
 		if text := StallWarnings([]Stall{stall}, nil)[0]; len(goals) == 0 {
 			w.fail("all goals are reached, but %s", text)
 		} else if stall.Cause.String() == "" {
@@ -237,8 +242,10 @@ func (w *wideWorld) lostMajority(group raft.GroupID) namedObstacle {
 	o := w.downNodes(func(id raft.NodeID) bool {
 		return slices.ContainsFunc(w.members[group], func(m shardmap.Member) bool { return m.Node == id })
 	})
-	o.isTrue = w.leader(group) == 0
-	return o
+	return namedObstacle{isTrue: w.leader(group) == 0, remove: func() {
+		o.remove()
+		w.recoverGroup(group)
+	}}
 }
 
 // fullGroups is true if one of the groups has nine voters, and no room for a tenth member.

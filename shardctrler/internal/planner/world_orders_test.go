@@ -52,6 +52,7 @@ func (w *wideWorld) order(c topology.Command) error {
 		return err
 	}
 	w.note("%T%+[1]v", c)
+	w.ordered.record(w.state, c)
 	if remove, isRemove := c.(topology.RemoveNode); isRemove {
 		w.stop(remove.Node)
 	}
@@ -208,12 +209,17 @@ func (w *wideWorld) drawSetting() givenOrder {
 // drawRareOrder recovers a group that has no majority. If there is none, it finishes the upgrade.
 func (w *wideWorld) drawRareOrder() givenOrder {
 	for _, g := range topology.DataGroups(w.state) {
-		survivors := topology.Without(w.members[g.ID], func(m shardmap.Member) bool { return m.Learner || !w.alive(m.Node) })
-		if m := oneOf(w.rng, survivors...); w.leader(g.ID) == 0 && len(survivors) > 0 {
-			// An operator cannot repeat this at will, because the leader first asks the replicas.
-			_ = w.order(topology.RecoverGroup{Group: g.ID, Node: m.Node, Replica: m.Replica})
+		// This order cannot be repeated at will, because the leader first asks the replicas.
+		if w.recoverGroup(g.ID) {
 			return givenOrder{}
 		}
 	}
 	return undoneBy(topology.RaiseLevel{Level: protocol.Level8, Nodes: w.allNodes(), By: "an operator"})
+}
+
+// recoverGroup reports whether a group has no majority, and is now recovered from one of its voters.
+func (w *wideWorld) recoverGroup(id raft.GroupID) bool {
+	survivors := topology.Without(w.members[id], func(m shardmap.Member) bool { return m.Learner || !w.alive(m.Node) })
+	m := oneOf(w.rng, survivors...)
+	return w.leader(id) == 0 && len(survivors) > 0 && w.order(topology.RecoverGroup{Group: id, Node: m.Node, Replica: m.Replica}) == nil
 }

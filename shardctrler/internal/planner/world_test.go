@@ -38,6 +38,9 @@ type wideWorld struct {
 	applicants []applicant
 	copies     worldCopies
 	memory     plannerMemory
+	// losesReports is true while the reports of some groups do not arrive.
+	losesReports bool
+	ordered      orderedGoals
 	// given has the accepted orders.
 	given []givenOrder
 	// journal describes the events so far.
@@ -52,6 +55,7 @@ type worldSpec struct {
 	nodes []machine
 	// dataBytes is the size of one copy of all data.
 	dataBytes int64
+	copiesMax uint64
 	// isIdle is true if no client writes, so that a replica that is down does not fall behind.
 	isIdle bool
 	// storesScenes is true if decisions are stored with their inputs, which takes longer than planning.
@@ -80,7 +84,8 @@ const worldStep = 3 * time.Second
 func newWideWorld(fail func(string, ...any), seed uint64, spec worldSpec) *wideWorld {
 	w := &wideWorld{
 		dryRun: newDryRun(new(topology.State), topology.Observed{}), fail: fail, rng: rand.New(rand.NewPCG(seed, 0)), worldSpec: spec, now: time.Hour,
-		downSince: make(map[raft.NodeID]time.Duration), lostDisks: make(map[raft.NodeID]bool), copies: newWorldCopies(), applied: make(map[string]int),
+		downSince: make(map[raft.NodeID]time.Duration), lostDisks: make(map[raft.NodeID]bool), copies: newWorldCopies(),
+		ordered: orderedGoals{make(map[shardmap.ShardID]raft.GroupID), make(map[raft.GroupID]bool)}, applied: make(map[string]int),
 	}
 	w.shardBytes = make([]int64, spec.init.Shards)
 	initCmd := spec.init
@@ -198,6 +203,10 @@ func (w *wideWorld) observe() topology.Observed {
 		}
 	}
 	w.addCopiesTo(&o)
+	o.Groups = slices.DeleteFunc(o.Groups, func(g topology.ObservedGroup) bool {
+		return w.losesReports && g.ID != raft.ConfigGroup && w.rng.IntN(4) == 0
+	})
+	o.CopiesMax = w.copiesMax
 	if num := w.state.Config().Num; num != m.config || slices.ContainsFunc(w.state.Moves, func(m topology.Move) bool { return m.Active() }) {
 		m.config, m.lastMoved = num, w.now
 	}
