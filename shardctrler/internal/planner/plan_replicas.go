@@ -213,9 +213,11 @@ func (p *planner) shrink(g topology.Group, observed topology.ObservedGroup, kept
 	placement := topology.PlacementOf(p.state, g.ID)
 	inMaintenance := topology.MaintenancesOf(p.state).Has
 	isAbsent := func(id raft.NodeID) bool { return !p.isLive(id) && !inMaintenance(id) }
+	// A node that has just returned is absent until the state records that.
+	isSilent := func(id raft.NodeID) bool { return isAbsent(id) && !p.observedNode(id).Alive }
 	for len(kept) > size {
 		outgoing := slices.MaxFunc(kept, func(a, b topology.ObservedMember) int {
-			return cmp.Or(falseFirst(isAbsent(a.Node), isAbsent(b.Node)), falseFirst(a.Damaged, b.Damaged),
+			return cmp.Or(falseFirst(isSilent(a.Node), isSilent(b.Node)), falseFirst(isAbsent(a.Node), isAbsent(b.Node)), falseFirst(a.Damaged, b.Damaged),
 				cmp.Compare(p.crowdingOf(a, kept), p.crowdingOf(b, kept)), falseFirst(!isPinned(placement, a.Node), !isPinned(placement, b.Node)),
 				falseFirst(inMaintenance(a.Node), inMaintenance(b.Node)), falseFirst(!p.isTrusted(a.Node), !p.isTrusted(b.Node)),
 				falseFirst(a.Node != leader, b.Node != leader), p.compareFullness(a.Node, b.Node), cmp.Compare(a.Node, b.Node))

@@ -197,20 +197,35 @@ func (w *wideWorld) couldSpreadFurther(g topology.Group) bool {
 		inZone[w.node(m.Node).Zone]++
 		most = max(most, inZone[w.node(m.Node).Zone])
 	}
+	if len(g.Members) == 9 && !w.state.Has(protocol.Level8) && 2*most < len(g.Members) {
+		// Such a group has no room for a learner, and survives the loss of any zone.
+		return false
+	}
 	return slices.ContainsFunc(w.freeNodes(g), func(id raft.NodeID) bool {
 		return inZone[w.node(id).Zone]+2 <= most && w.fillWith(id, w.sizeOf(g.ID)) < 0.8
 	})
 }
 
+// knownBytes returns the size of a shard. Only a leader reports that, so without one the shard may be as large as any.
+func (w *wideWorld) knownBytes(shard shardmap.ShardID) int64 {
+	if w.leader(w.state.Shards[shard].Group) == 0 {
+		return slices.Max(w.shardBytes)
+	}
+	return w.shardBytes[shard]
+}
+
 // sizeOf returns the size of a group now or after its moves, whichever is more.
 func (w *wideWorld) sizeOf(id raft.GroupID) int64 {
-	assigned := int64(0)
+	var served, assigned int64
 	for shard, owner := range topology.Owners(w.state) {
 		if owner == id {
-			assigned += w.shardBytes[shard]
+			assigned += w.knownBytes(shardmap.ShardID(shard))
+		}
+		if w.state.Shards[shard].Group == id {
+			served += w.knownBytes(shardmap.ShardID(shard))
 		}
 	}
-	return max(assigned, w.groupBytes()[id])
+	return max(served, assigned)
 }
 
 // takenWith returns the space that a node would use with further bytes. Like the planner, it errs on the safe side: a copy
@@ -219,12 +234,12 @@ func (w *wideWorld) takenWith(id raft.NodeID, bytes int64) int64 {
 	bytes += w.usedBytes()[id]
 	for _, g := range w.state.Groups {
 		if slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == id && m.Learner }) {
-			bytes += w.groupBytes()[g.ID]
+			bytes += w.sizeOf(g.ID)
 		}
 	}
 	for _, m := range w.state.MovingShards() {
 		if to, _ := w.state.Group(m.To); topology.HasMember(to, id) {
-			bytes += w.shardBytes[m.Shard]
+			bytes += w.knownBytes(m.Shard)
 		}
 	}
 	return bytes

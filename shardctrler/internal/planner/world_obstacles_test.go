@@ -122,7 +122,7 @@ func (w *wideWorld) obstacleOfCopy(c Copy) namedObstacle {
 
 func (w *wideWorld) sizeOfCopy(c Copy) int64 {
 	if c.Kind == ShardCopy {
-		return w.shardBytes[c.Shard]
+		return w.knownBytes(c.Shard)
 	}
 	return w.sizeOf(c.Group)
 }

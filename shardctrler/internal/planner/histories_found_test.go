@@ -2,6 +2,9 @@ package planner
 
 import (
 	"testing"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
 // What a learner has written is not the data of other programs. If it counted as that, the disk would seem too small for the
@@ -16,5 +19,22 @@ func TestACopyThatFillsMostOfADiskIsKept(t *testing.T) {
 	w.mustReachGoals()
 	if w.copies.replicasCopied != 1 || w.usedBytes()[2] != 80*gb {
 		t.Errorf("after %d copies, the new node has %d bytes; want one replica", w.copies.replicasCopied, w.usedBytes()[2])
+	}
+}
+
+func TestAGroupThatShrinksKeepsTheNodeThatHasJustReturned(t *testing.T) {
+	for _, returning := range []raft.NodeID{3, 4} {
+		w := newPlainWorld(t, 4, "a", 4 /* replicas */, 1 /* groups */)
+		w.join(machines(1, "a", 4, gb)...)
+		w.rest()
+		w.stop(3)
+		w.stop(4)
+		w.step(2 * worldStep)
+		w.restart(returning)
+		w.mustOrder(topology.Set{Name: topology.SettingReplicas, Number: 3})
+		w.runWhileBusy()
+		if g, _ := w.state.Group(2); len(g.Members) != 3 || !topology.HasMember(g, returning) {
+			t.Errorf("the members are %s, want three with node %d", topology.MembersText(g.Members), returning)
+		}
 	}
 }
