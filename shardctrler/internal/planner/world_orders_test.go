@@ -196,7 +196,8 @@ func (w *wideWorld) drawSetting() givenOrder {
 	if w.rng.IntN(4) == 0 {
 		// No plan depends on these.
 		return oneOf(w.rng, number(topology.SettingCopyRate, p.CopyRate, 64<<10, gb), number(topology.SettingRightsTimeout, p.RightsTimeout, hour),
-			number(topology.SettingVerifyEvery, 0, hour), text(topology.SettingMasterName, p.MasterName, "main"),
+			number(topology.SettingCopyMinRate, p.CopyMinRate, gb), number(topology.SettingVerifyEvery, 0, hour),
+			text(topology.SettingMasterName, p.MasterName, "main"),
 			text(topology.SettingClusterName, p.ClusterName, "blue"), text(topology.SettingKeyspaceEvents, p.KeyspaceEvents, "KEA"))
 	}
 	return oneOf(w.rng,
