@@ -11,6 +11,24 @@ func reliefMutants() []*mutant {
 			killers: by("./tests/sim", "TestOnlyASaturatedGroupIsRelieved"),
 		},
 		{
+			name:    "relief-waits-for-any-move",
+			breaks:  "a group is relieved while unrelated shards move",
+			changes: in(planner+"/relief_waits.go", "!view.state.Has(protocol.Level8) &&", "view.state.Has(protocol.Level7) &&"),
+			killers: by("./tests/sim", "TestAGroupIsRelievedWhileAnotherShardMoves"),
+		},
+		{
+			name:    "relief-waits-for-a-stuck-move",
+			breaks:  "a move that waits for a full disk holds up no relief",
+			changes: in(topology+"/strain.go", "!m.Stalled && ", ""),
+			killers: by("./"+planner, "TestAGroupIsRelievedWhileAMoveWaitsForAFullDisk"),
+		},
+		{
+			name:    "relief-waits-for-balancing",
+			breaks:  "the moves of a relief come before those for balancing",
+			changes: in(planner+"/queue_moves.go", "return UrgencyRelief", "return UrgencyBalancing"),
+			killers: by("./"+planner, "TestAReliefDisplacesBalancing"),
+		},
+		{
 			name:    "relief-without-leaders",
 			breaks:  "a hot node sheds leaders before shards",
 			changes: in(planner+"/plan.go", "\t\tp.relieveByLeaders()\n", ""),

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/shardctrler"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -61,4 +62,27 @@ func TestABusyNodeGivesUpALeadership(t *testing.T) {
 		t.Errorf("node %d leads, and the last config is %q; want another leader than %d, and no move", leader.Node, s.Config().Reason, busy)
 	}
 	g.finish()
+}
+
+// The other move never gets past its first copy. It counts as running for a minute, and then as stalled.
+func TestAGroupIsRelievedWhileAnotherShardMoves(t *testing.T) {
+	for _, after := range []time.Duration{0, 2 * time.Minute} {
+		g := newGrowth(t, 1 /* seed */, 16 /* shards */)
+		g.waitStable("the start")
+		s := g.state()
+		slow, hotGroup := s.ShardsOf(2)[0], s.Groups[3].ID
+		g.hardware.dropsPull = func(q *flotillav1.PullRequest) bool { return q.GetShard() == uint64(slow) }
+		g.propose(shardctrler.OrderMove{Shard: slow, To: 3})
+		g.advance(after)
+		g.hardware.loads = make(map[shardmap.ShardID]uint64)
+		for _, shard := range s.ShardsOf(hotGroup) {
+			g.hardware.loads[shard] = 22_500
+		}
+		g.waitUntil("the group is relieved", func() bool { return len(g.state().ShardsOf(hotGroup)) < len(g.hardware.loads) })
+		if m, isMoving := g.state().MovingShards()[slow]; !isMoving || m.Stalled != (after > 0) {
+			t.Errorf("after %v, the other move is %+v", after, m)
+		}
+		g.hardware.dropsPull = nil
+		g.finish()
+	}
 }

@@ -43,7 +43,7 @@ type StageCounts struct {
 type Copy struct {
 	// Stage is "running", "waiting" or "forecast".
 	Stage string `json:"stage"`
-	// Urgency is "repair", "order", "drain" or "balancing". It is omitted if it is unknown.
+	// Urgency is "repair", "order", "drain", "relief" or "balancing". It is omitted if it is unknown.
 	Urgency string `json:"urgency,omitempty"`
 	// Shard and From are omitted for a replica.
 	Shard *uint64 `json:"shard,omitempty"`

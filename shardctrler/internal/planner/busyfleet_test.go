@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -25,6 +26,8 @@ type busyFleet struct {
 	lastMoved time.Duration
 	ledSince  map[raft.GroupID]time.Duration
 	copied    map[topology.OperationID]int64
+	// stuck has the shards whose moves copy nothing.
+	stuck []shardmap.ShardID
 	tally
 }
 
@@ -43,7 +46,7 @@ const modelMoveRate = 16 * mb
 
 func newBusyFleet(t testing.TB, initCmd topology.Init, bytes int64, nodes []machine) *busyFleet {
 	if initCmd.Level == 0 {
-		initCmd.Level = protocol.Level7
+		initCmd.Level = protocol.Level8
 	}
 	return &busyFleet{
 		fleet: newFleet(t, initCmd, bytes, nodes), now: time.Hour, tick: 10 * time.Second,
@@ -147,6 +150,9 @@ func (f *busyFleet) advanceMoves() {
 	var ended []topology.Command
 	for _, m := range f.state.MovesUnderWay() {
 		f.lastMoved = f.now
+		if f.state.Holds.HasMove(m.ID) || slices.Contains(f.stuck, m.Shard) {
+			continue
+		}
 		f.copied[m.ID] += modelMoveRate * int64(f.tick/time.Second)
 		if f.copied[m.ID] >= f.shardBytes[m.Shard] {
 			delete(f.copied, m.ID)

@@ -32,7 +32,7 @@
 //	plan_spread.go    which replicas move to an emptier disk
 //	plan_leaders.go   which nodes lead
 //	plan_load_leaders.go which leaders leave a hot node
-//	plan_load.go      which shards leave a hot node or group, from feature level 7 on
+//	plan_load.go      which shards leave a hot node or group, from feature level 7 on; relief_waits.go says when
 //	plan_bytes.go     which shards leave a large group
 //
 // All steps avoid nodes that keep failing; see plan_probation.go. For damaged replicas, see plan_damage.go. For

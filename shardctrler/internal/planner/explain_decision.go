@@ -160,16 +160,15 @@ func (x *Explanation) addInputs(inputs topology.Scene) {
 	}
 	x.addFact("inputs: nodes %s; %s; config %d; %d moves and %d operations under way", strings.Join(nodes, ", "), groups,
 		inputs.State.Config().Num, len(inputs.State.MovingShards()), len(inputs.State.Operations))
-	if inputs.Observed.Quiet == 0 {
-		return
-	}
 	var loads []string
 	for _, g := range inputs.Observed.Groups {
 		if g.Measured > 0 {
 			loads = append(loads, fmt.Sprintf("group %d %d", g.ID, servedLoad(inputs.State, g)))
 		}
 	}
-	x.addFact("loads (1 is one operation or 4 KiB a second): %s", strings.Join(loads, ", "))
+	if len(loads) > 0 {
+		x.addFact("loads (1 is one operation or 4 KiB a second): %s", strings.Join(loads, ", "))
+	}
 }
 
 // OperationText says what an operation does.
@@ -321,7 +320,7 @@ func (x *Explanation) addReassignEffect(s *topology.State, d *topology.Decision)
 		if s.Config().Num > configNum {
 			x.addFact("its effect was not measured, because config %d came before the loads had settled", configNum+1)
 		} else {
-			x.addFact("its effect is measured when no shard has moved for %v", topology.LoadSettleTime)
+			x.addFact("its effect is measured when no shard of group %d has moved for %v", r.Expected.Group, topology.LoadSettleTime)
 		}
 	}
 }

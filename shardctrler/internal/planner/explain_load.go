@@ -10,6 +10,9 @@ import (
 // addGroupRelief says what the planner does about the load of a data group and of its leader, or why it does nothing.
 func (x *Explanation) addGroupRelief(p *planner, id raft.GroupID) {
 	if p.loads == nil {
+		if id != raft.ConfigGroup {
+			x.addFact("load moves no shard and no leader until `flotilla upgrade finish`")
+		}
 		return
 	}
 	if g := p.loads.group(id); g.Leader != 0 {
@@ -53,21 +56,38 @@ func (p *planner) nextReliefText(b bottleneck) string {
 			return fmt.Sprintf("other leaders take it to %s, once the load has lasted for %v", percentText(n.Utilization()), wait)
 		}
 	}
-	switch r := p.newReliefSearch().find(b); {
-	case !r.helps():
+	return p.shardReliefText(b)
+}
+
+// shardReliefText says which shards leave a bottleneck and when, or why none does.
+func (p *planner) shardReliefText(b bottleneck) string {
+	defer p.expectShards()()
+	waits := newReliefWaits(queueOf(p.state, p.observed))
+	if wait := waits.ofFigures(b); wait != "" && !p.isHeldBack() {
+		return "the planner decides about its shards once " + wait
+	}
+	r := p.newReliefSearch(waits).find(b)
+	if !r.helps() {
+		if r = p.newReliefSearch(reliefWaits{}).find(b); r.helps() {
+			return fmt.Sprintf("%s, but waits for %s", r.text(), waits.ofOthers(r))
+		}
 		return "nothing moves, because " + p.futilityText(b)
+	}
+	switch {
 	case b.Over < r.wait():
 		return fmt.Sprintf("%s, once the load has lasted for %v", r.text(), r.wait())
 	case p.isHeldBack():
 		return r.text() + ", but an operator has paused or cancelled the moves"
-	default:
-		return fmt.Sprintf("%s, once no shard or leader has moved for %v", r.text(), topology.LoadSettleTime)
+	case p.waitsForAllMoves():
+		return fmt.Sprintf("%s, once no shard has moved for %v; after `flotilla upgrade finish`, moves of other groups do not count",
+			r.text(), topology.LoadSettleTime)
 	}
+	return r.text() + ", and is planned next"
 }
 
 // futilityText says why no move of shards relieves a bottleneck.
 func (p *planner) futilityText(b bottleneck) string {
-	total, hottest := b.sumOf(p.newReliefSearch().candidates(b))
+	total, hottest := b.sumOf(p.newReliefSearch(reliefWaits{}).candidates(b))
 	movable := topology.Budget{Used: total, Limit: b.Limit}
 	if movable.Utilization() < shardGainMin {
 		return fmt.Sprintf("the shards that may move cause only %s", percentText(movable.Utilization()))

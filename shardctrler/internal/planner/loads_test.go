@@ -1,7 +1,6 @@
 package planner
 
 import (
-	"slices"
 	"testing"
 	"time"
 
@@ -68,9 +67,13 @@ func TestLoadsThatMoveNothing(t *testing.T) {
 		distort func(*topology.Observed)
 	}{
 		{"all is known", func(*topology.Observed) {}},
-		{"shards moved just now", func(o *topology.Observed) { o.Quiet = topology.LoadSettleTime - 1 }},
-		{"a leader is new", func(o *topology.Observed) { o.Groups[2].Measured = topology.LoadSettleTime - 1 }},
-		{"a group has not reported", func(o *topology.Observed) { o.Groups = slices.Delete(o.Groups, 2, 3) }},
+		{"its leader is new", func(o *topology.Observed) { o.Groups[1].Measured = topology.LoadSettleTime - 1 }},
+		{"all other leaders are new", func(o *topology.Observed) {
+			for i := 2; i < len(o.Groups); i++ {
+				o.Groups[i].Measured = topology.LoadSettleTime - 1
+			}
+		}},
+		{"no other group has reported", func(o *topology.Observed) { o.Groups = o.Groups[:2] }},
 		{"the load is at a former owner", func(o *topology.Observed) { o.Groups[1].Loads, o.Groups[2].Loads = nil, o.Groups[1].Loads }},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -91,4 +94,5 @@ func TestLoadMovesNoShardBelowLevel7(t *testing.T) {
 	f.state.Level = protocol.Level6
 	f.spread(f.reads, f.state.Groups[1].ID, 0.95)
 	f.runAndCount(5*time.Minute, 0 /* moves */, 0 /* transfers */)
+	f.checkExplains(f.state.Groups[1].ID, "load moves no shard and no leader until `flotilla upgrade finish`")
 }

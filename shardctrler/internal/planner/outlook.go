@@ -338,6 +338,7 @@ func (f *future) endJoinWait() (Obstacle, bool) {
 func (f *future) endLoadWait() (Obstacle, bool) {
 	left := topology.LoadSettleTime - f.observed.Quiet
 	f.observed.Quiet = max(f.observed.Quiet, topology.LoadSettleTime)
+	topology.EndSettling(&f.observed)
 	for i := range f.observed.Groups {
 		g := &f.observed.Groups[i]
 		if g.ID != raft.ConfigGroup {

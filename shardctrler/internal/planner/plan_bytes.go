@@ -30,6 +30,20 @@ const (
 	worthwhileBytes  = 256 << 20
 )
 
+// isAtRest reports whether nothing else is planned, no shard has moved for a while, and all loads are known. The
+// share of each group depends on all others, and a size that is a little off can wait.
+func (p *planner) isAtRest() bool {
+	s := p.state
+	anyMoves := len(p.routes) > 0 || len(s.MovingShards()) > 0
+	if len(s.Config().Owners) == 0 || p.observed.Quiet < topology.LoadSettleTime || anyMoves || len(p.operations) > 0 || !p.mayBalanceData() {
+		return false
+	}
+	return !slices.ContainsFunc(topology.DataGroups(s), func(g topology.Group) bool {
+		observed, _ := p.observedGroup(g.ID)
+		return !g.Leaving && (!g.Born || observed.Leader == 0 || observed.Measured < topology.LoadSettleTime)
+	})
+}
+
 // balanceBytes moves shards from groups that are too large to groups that are too small.
 func (p *planner) balanceBytes() {
 	s := p.state

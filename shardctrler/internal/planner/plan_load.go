@@ -16,28 +16,24 @@ import (
 // reasonsMax limits how many nodes and groups a reason explains.
 const reasonsMax = 4
 
-// isAtRest reports whether nothing else is planned, no shard has moved for a while, and all loads are known.
-func (p *planner) isAtRest() bool {
-	s := p.state
-	anyMoves := len(p.routes) > 0 || len(s.MovingShards()) > 0
-	if len(s.Config().Owners) == 0 || p.observed.Quiet < topology.LoadSettleTime || anyMoves || len(p.operations) > 0 || !p.mayBalanceData() {
-		return false
-	}
-	return !slices.ContainsFunc(topology.DataGroups(s), func(g topology.Group) bool {
-		observed, _ := p.observedGroup(g.ID)
-		return !g.Leaving && (!g.Born || observed.Leader == 0 || observed.Measured < topology.LoadSettleTime)
-	})
-}
-
 // balanceLoad moves shards because of their load. Below feature level 7 it moves none.
 func (p *planner) balanceLoad() {
 	switch config := p.state.Config(); {
-	case !p.isAtRest():
-	case config.Expected.Group != 0 && !config.Noted:
+	case len(config.Owners) == 0 || !p.mayBalanceData() || p.waitsForAllMoves():
+	case len(p.newPreferred) > 0:
+		// The new leaders may be relief enough.
+	case !config.Noted && p.showsEffect(config.Expected.Group):
 		p.noteEffect(config)
 	case p.loads != nil:
 		p.relieveByShards()
 	}
+}
+
+// showsEffect reports whether the load of a group has been measured since its shards have left.
+func (p *planner) showsEffect(id raft.GroupID) bool {
+	observed, _ := p.observedGroup(id)
+	return observed.Measured >= topology.LoadSettleTime && topology.StrainsOf(p.observed).Group(id).Settling == 0 &&
+		!slices.ContainsFunc(p.routes, func(r *route) bool { return r.from == id })
 }
 
 // noteEffect records the loads that the last Reassign has led to.
@@ -121,11 +117,16 @@ func (p *planner) relieveByShards() {
 	if len(hot) == 0 {
 		return
 	}
-	search := p.newReliefSearch()
+	defer p.expectShards()()
+	waits := newReliefWaits(p.queue)
+	search := p.newReliefSearch(waits)
 	var reasons []string
 	for _, b := range hot {
 		if b.Utilization() < topology.StillNearLimit {
 			// The relief of another one has helped.
+			continue
+		}
+		if waits.ofFigures(b) != "" {
 			continue
 		}
 		r := search.find(b)
@@ -141,6 +142,35 @@ func (p *planner) relieveByShards() {
 	if len(reasons) > 0 {
 		p.add(p.reassignOf(search.accepted), "%s", strings.Join(reasons, "; "))
 	}
+}
+
+// expectShards adds the work of the shards that are on their way to the model, until the returned function is called.
+// Otherwise one relief after another could fill the same room.
+func (p *planner) expectShards() (takeBack func()) {
+	if len(p.routes) == 0 {
+		return func() {}
+	}
+	works := p.shardWorks()
+	count := func(sign int64) {
+		for _, r := range p.routes {
+			for _, shard := range r.shards {
+				p.loads.expectShard(works[shard], p.loads.group(r.from), p.loads.group(r.to), sign)
+			}
+		}
+	}
+	count(1)
+	return func() { count(-1) }
+}
+
+// shardWorks returns the work of each shard.
+func (p *planner) shardWorks() []topology.ReplicaWork {
+	works := make([]topology.ReplicaWork, len(p.state.Shards))
+	for _, g := range p.observed.Groups {
+		for _, l := range topology.ServedShardLoads(p.state.Shards, g.ID, g.Loads) {
+			works[l.Shard] = topology.WorkOf(l)
+		}
+	}
+	return works
 }
 
 func (p *planner) reassignOf(moves []reliefMove) topology.Reassign {
@@ -164,13 +194,7 @@ func percentText(fraction float64) string { return fmt.Sprintf("%.0f %%", 100*ma
 
 // limitWork keeps the shardBalancer from undoing a relief, and from making one necessary.
 func (p *planner) limitWork(d *shardBalancer) {
-	m, works := p.loads, make([]topology.ReplicaWork, len(p.state.Shards))
-	for _, group := range d.serving {
-		observed, _ := p.observedGroup(group.id)
-		for _, l := range topology.ServedShardLoads(p.state.Shards, group.id, observed.Loads) {
-			works[l.Shard] = topology.WorkOf(l)
-		}
-	}
+	m, works := p.loads, p.shardWorks()
 	isResting := func(g *groupLoad) bool { return g.Rest > 0 || m.node(g.Leader).Rest > 0 }
 	d.mayMove = func(shard shardmap.ShardID, fromID, toID raft.GroupID) bool {
 		w, from, to := works[shard], m.group(fromID), m.group(toID)

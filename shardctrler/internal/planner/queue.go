@@ -21,6 +21,11 @@ func Queue(s *topology.State, o topology.Observed) []Copy {
 	if !s.Initialised() || !s.Has(protocol.Level6) {
 		return nil
 	}
+	return queueOf(s, o).copies
+}
+
+// queueOf returns the queue of the next plan. It needs feature level 6.
+func queueOf(s *topology.State, o topology.Observed) *copyQueue {
 	p := newPlanner(s, o)
 	if p.regroup() {
 		// The new config is not committed yet, so the queue is still that of the current one.
@@ -28,7 +33,7 @@ func Queue(s *topology.State, o topology.Observed) []Copy {
 		p.regrouping = true
 	}
 	p.planCopies()
-	return p.queue.copies
+	return p.queue
 }
 
 // Copy is an element of the queue: the move of a shard, or a new replica of a group.
@@ -89,11 +94,15 @@ const (
 	UrgencyOrder
 	// UrgencyDrain is that of a copy that empties a drained node, or a group that an operator removes.
 	UrgencyDrain
+	// UrgencyRelief is that of any other move that takes work off a node or a group that is or was hot.
+	UrgencyRelief
 	// UrgencyBalancing is that of all other copies.
 	UrgencyBalancing
 )
 
-func (u Urgency) String() string { return [...]string{"repair", "order", "drain", "balancing"}[u] }
+func (u Urgency) String() string {
+	return [...]string{"repair", "order", "drain", "relief", "balancing"}[u]
+}
 
 // Wait is the reason why a copy does not run.
 type Wait byte

@@ -25,8 +25,9 @@ type moveQueue struct {
 	toBegin  []topology.OperationID
 }
 
-// moveUrgency returns the urgency of a shard's move. An order pins its shard, and the planner moves no pinned shard.
-func moveUrgency(s *topology.State, shard shardmap.ShardID, from, to raft.GroupID) Urgency {
+// urgencyOf returns the urgency of a shard's move. An order pins its shard, and the planner moves no pinned shard.
+func (q *moveQueue) urgencyOf(shard shardmap.ShardID, from, to raft.GroupID) Urgency {
+	s := q.state
 	config := s.Config()
 	if _, pinned := slices.BinarySearch(config.Pinned, shard); pinned && topology.OwnerOf(&config, shard) == to {
 		return UrgencyOrder
@@ -36,6 +37,9 @@ func moveUrgency(s *topology.State, shard shardmap.ShardID, from, to raft.GroupI
 	// Only an operator removes groups while their number is fixed.
 	if source.Leaving && (!s.Policy.AutoGroups || slices.ContainsFunc(source.Members, isOnDrainedNode)) {
 		return UrgencyDrain
+	}
+	if q.loads != nil && q.loads.relieves(from, to) {
+		return UrgencyRelief
 	}
 	return UrgencyBalancing
 }
@@ -138,7 +142,7 @@ func (q *moveQueue) collectUnrecorded() {
 }
 
 func (q *moveQueue) copyOf(shard shardmap.ShardID, from, to raft.GroupID) Copy {
-	return Copy{Kind: ShardCopy, Urgency: moveUrgency(q.state, shard, from, to), Bytes: q.sizes.bytes[shard], Shard: shard, From: from, Group: to}
+	return Copy{Kind: ShardCopy, Urgency: q.urgencyOf(shard, from, to), Bytes: q.sizes.bytes[shard], Shard: shard, From: from, Group: to}
 }
 
 // recoveryOf returns a blocker if a group must be recovered or repaired before it takes part in further moves.

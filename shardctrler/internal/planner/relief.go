@@ -74,6 +74,7 @@ func (r shardRelief) text() string {
 type reliefSearch struct {
 	*clusterView
 	model *loadModel
+	waits reliefWaits
 	// fixed has the shards that must not move, or not again.
 	fixed map[shardmap.ShardID]bool
 	// targets has the groups with the most room.
@@ -81,14 +82,22 @@ type reliefSearch struct {
 	accepted []reliefMove
 }
 
-func (p *planner) newReliefSearch() *reliefSearch {
-	s := &reliefSearch{clusterView: &p.clusterView, model: p.loads, fixed: make(map[shardmap.ShardID]bool)}
+func (p *planner) newReliefSearch(waits reliefWaits) *reliefSearch {
+	s := &reliefSearch{clusterView: &p.clusterView, model: p.loads, waits: waits, fixed: make(map[shardmap.ShardID]bool)}
 	for _, shard := range topology.FixedShards(&p.state.Holds, p.state.Config().Pinned) {
+		s.fixed[shard] = true
+	}
+	for _, r := range p.routes {
+		for _, shard := range r.shards {
+			s.fixed[shard] = true
+		}
+	}
+	for shard := range p.state.MovingShards() {
 		s.fixed[shard] = true
 	}
 	for _, id := range topology.ServingGroups(p.state) {
 		group, _ := p.state.Group(id)
-		if g := s.model.group(id); p.allRespond(group) && p.mayAssign(g.nodes, g.nodes, 0, p.sizes.usualBytes) {
+		if g := s.model.group(id); p.allRespond(group) && waits.mayTake(group) && p.mayAssign(g.nodes, g.nodes, 0, p.sizes.usualBytes) {
 			s.targets = append(s.targets, g)
 		}
 	}
@@ -128,6 +137,9 @@ func (s *reliefSearch) find(b bottleneck) shardRelief {
 func (s *reliefSearch) candidates(b bottleneck) (moves []reliefMove) {
 	needed := -b.Room(min(comfortable, b.Utilization()-shardGainMin))
 	for _, g := range b.groups {
+		if s.waits.blockerOf(g.ID).wait != Runs {
+			continue
+		}
 		observed, _ := s.observedGroup(g.ID)
 		for _, l := range topology.ServedShardLoads(s.state.Shards, g.ID, observed.Loads) {
 			m := reliefMove{load: l, work: topology.WorkOf(l), bytes: s.sizes.bytes[l.Shard], from: g}
@@ -166,11 +178,17 @@ func (s *reliefSearch) targetFor(b bottleneck, m reliefMove) (best *groupLoad) {
 			continue
 		}
 		onNodes := s.model.peakAfterMove(m.work, m.from, to)
-		if onNodes <= comfortable && (best == nil || inGroup+onNodes < lowest) && s.mayAssign(m.from.nodes, to.nodes, m.bytes, m.bytes) {
+		if onNodes <= comfortable && (best == nil || inGroup+onNodes < lowest) && s.fits(m, to) {
 			best, lowest = to, inGroup+onNodes
 		}
 	}
 	return best
+}
+
+// fits reports whether the disks of a group have room for a shard, both for good and beside the copies that have begun.
+func (s *reliefSearch) fits(m reliefMove, to *groupLoad) bool {
+	roomNow, _ := s.roomForMove(m.from.nodes, to.nodes)
+	return m.bytes <= roomNow && s.mayAssign(m.from.nodes, to.nodes, m.bytes, m.bytes)
 }
 
 // accept makes a relief a part of the plan.

@@ -145,6 +145,24 @@ func (m *loadModel) moveShard(w topology.ReplicaWork, from, to *groupLoad) {
 	}
 }
 
+// relieves reports whether moves between two groups take work off a group or a node that is hot, or still rests. It uses no
+// loads of shards, because most plans do not store them.
+func (m *loadModel) relieves(fromID, toID raft.GroupID) bool {
+	from, to := m.group(fromID), m.group(toID)
+	return from.Rest > 0 || slices.ContainsFunc(from.nodes, func(id raft.NodeID) bool {
+		return m.node(id).Rest > 0 && to.share(from.Work, id) < from.share(from.Work, id)
+	})
+}
+
+// expectShard counts the work that a shard will bring. Its source keeps the work too, because the move may never end. A
+// sign of -1 takes that back.
+func (m *loadModel) expectShard(w topology.ReplicaWork, from, to *groupLoad, sign int64) {
+	to.Used += sign * w.AtLeader
+	for _, id := range to.nodes {
+		m.node(id).Used += sign * max(0, to.share(w, id)-from.share(w, id))
+	}
+}
+
 // peakAfterMove returns the highest utilization among the nodes that the move of a shard would give more work. The target's
 // leader always counts, because another group on the same node helps only if the node has processors to spare.
 func (m *loadModel) peakAfterMove(w topology.ReplicaWork, from, to *groupLoad) (peak float64) {

@@ -87,6 +87,9 @@ func (c *codec) scene(s *State, o *Observed) {
 			c.costs(o)
 			c.strains(&o.strains)
 		}
+		if s.Has(protocol.Level8) {
+			c.settling(&o.strains)
+		}
 		if hasMore(o.ZonesArriving) {
 			c.fields(&o.ZonesArriving)
 		}

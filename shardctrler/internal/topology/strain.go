@@ -10,7 +10,7 @@ import (
 )
 
 // LoadSettleTime is how long three conditions must have held before load is balanced: the leaders have measured
-// their loads, no shard has moved, and the node or group has been overloaded.
+// their loads, no shard of the groups concerned has moved, and the node or group has been overloaded.
 const LoadSettleTime = 30 * time.Second
 
 // RestTime is how long a node or a group that was hot gets no work back, because the load may return.
@@ -64,6 +64,10 @@ type GroupStrain struct {
 	// ledFor is the time since. The figures of both nodes are then outdated.
 	Leader, FormerLeader raft.NodeID
 	ledFor               time.Duration
+	// Settling is what is left of LoadSettleTime since a move into the group or out of it last ran. hasMove is true if one
+	// runs now. Both are zero below feature level 8, where a scene does not store them.
+	Settling time.Duration
+	hasMove  bool
 }
 
 // Strains is what the planner knows of earlier loads, from feature level 7 on. Its lists are sorted by ID, and are never
@@ -120,16 +124,26 @@ func (s Strains) LongestRest() (longest time.Duration) {
 	return longest
 }
 
+// EndSettling makes an observation look as if no move had run for LoadSettleTime.
+func EndSettling(o *Observed) {
+	o.strains.groups = slices.Clone(o.strains.groups)
+	for i := range o.strains.groups {
+		o.strains.groups[i].Settling, o.strains.groups[i].hasMove = 0, false
+	}
+}
+
 // TrackLoads records in an observation how long its loads have lasted. It continues an earlier observation, which may be
 // empty. It does nothing below feature level 7, where a scene stores no reports of costs and busy times.
 func TrackLoads(s *State, o *Observed, earlier Observed, elapsed time.Duration) {
 	if !s.Has(protocol.Level7) {
 		return
 	}
-	// A move uses up the time that has justified it. So further moves need further time.
-	givingGroups, givingNodes := make(map[raft.GroupID]bool), make(map[raft.NodeID]bool)
-	for _, m := range s.MovingShards() {
-		givingGroups[m.From] = true
+	givingGroups, takingGroups, givingNodes := make(map[raft.GroupID]bool), make(map[raft.GroupID]bool), make(map[raft.NodeID]bool)
+	for _, m := range s.MovesUnderWay() {
+		// A move that stands still changes no load, and may never end.
+		if !m.Stalled && !s.Holds.HasMove(m.ID) {
+			givingGroups[m.From], takingGroups[m.To] = true, true
+		}
 	}
 	o.strains = Strains{ShedAt: earlier.strains.ShedAt}
 	if len(earlier.Nodes) == 0 {
@@ -141,6 +155,10 @@ func TrackLoads(s *State, o *Observed, earlier Observed, elapsed time.Duration) 
 		if earlier.strains.Node(next.FormerLeader).Rest > 0 || earlier.strains.isShedding(g.ID, g.Preferred) {
 			o.strains.ShedAt = ClusterSizeOf(s)
 		}
+		if s.Has(protocol.Level8) {
+			next.settle(givingGroups[g.ID] || takingGroups[g.ID], elapsed)
+		}
+		// A move uses up the time that has justified it. So further moves need further time.
 		if givingGroups[g.ID] {
 			next.Over = min(next.Over, LoadSettleTime)
 			givingNodes[next.Leader] = true
@@ -205,6 +223,22 @@ func (g GroupStrain) afterReport(s *State, observed ObservedGroup, elapsed time.
 		g.FormerLeader = 0
 	}
 	return g
+}
+
+// settle lets some time pass. A move that has ended in it counts as having ended just now.
+func (g *GroupStrain) settle(hasMove bool, elapsed time.Duration) {
+	g.Settling = max(0, g.Settling-elapsed)
+	if hasMove || g.hasMove {
+		g.Settling = LoadSettleTime
+	}
+	g.hasMove = hasMove
+}
+
+// settling writes or reads the part of the strains that feature level 8 adds.
+func (c *codec) settling(s *Strains) {
+	for i := range s.groups {
+		c.fields(&s.groups[i].Settling, &s.groups[i].hasMove)
+	}
 }
 
 func (c *codec) strains(s *Strains) {

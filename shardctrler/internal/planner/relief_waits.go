@@ -1,0 +1,101 @@
+package planner
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+)
+
+// This file decides which groups may take part in a relief while other copies run. In a large cluster some copy nearly
+// always does, and one that is stuck has no end.
+
+// waitsForAllMoves reports whether a move anywhere holds up all reliefs. It does below feature level 8, because a scene
+// does not store there when the shards of each group have moved.
+func (view *clusterView) waitsForAllMoves() bool {
+	return !view.state.Has(protocol.Level8) && (view.observed.Quiet < topology.LoadSettleTime || len(view.state.MovingShards()) > 0)
+}
+
+// reliefWaits knows what the reliefs of a plan wait for. With the zero value they wait for nothing.
+type reliefWaits struct {
+	queue *copyQueue
+	// giving has the groups whose work will fall anyway, because urgent moves of their shards run or are in line.
+	giving map[raft.GroupID]bool
+}
+
+// newReliefWaits needs a queue that is scheduled.
+func newReliefWaits(q *copyQueue) reliefWaits {
+	w := reliefWaits{queue: q, giving: make(map[raft.GroupID]bool)}
+	for _, c := range q.copies {
+		if c.Kind != ShardCopy || c.Urgency == UrgencyBalancing {
+			continue
+		}
+		if m, _ := q.state.Move(c.Move); !m.Stalled && (c.Wait == Runs || c.Wait.IsForTurn()) {
+			w.giving[c.From] = true
+		}
+	}
+	return w
+}
+
+// blockerOf returns what would keep a new move into a group or out of it from running.
+func (w reliefWaits) blockerOf(id raft.GroupID) blocker {
+	q := w.queue
+	if q == nil {
+		return blocker{}
+	}
+	if observed, _ := q.observedGroup(id); observed.Leader == 0 {
+		return blocker{wait: WaitsForMajority, group: id}
+	}
+	if _, isStalled := q.moves.stalled[id]; isStalled {
+		return blocker{wait: WaitsForStalledMove, group: id}
+	}
+	return cmp.Or(q.moves.recoveryOf(id), q.slots.repairAt(q.groupUse(id).nodes...))
+}
+
+// isSettling reports whether a move of the group runs, or has just ended.
+func (w reliefWaits) isSettling(id raft.GroupID) bool { return w.queue.loads.group(id).Settling > 0 }
+
+// isMeasured reports whether the leader of a group has measured its loads for long enough.
+func (w reliefWaits) isMeasured(id raft.GroupID) bool {
+	observed, _ := w.queue.observedGroup(id)
+	return observed.Measured >= topology.LoadSettleTime
+}
+
+// mayTake reports whether a group may be the target of a relief now.
+func (w reliefWaits) mayTake(g topology.Group) bool {
+	if w.queue == nil {
+		return true
+	}
+	return g.Born && w.isMeasured(g.ID) && !w.isSettling(g.ID) && w.blockerOf(g.ID).wait == Runs && !w.queue.isLeavingDrainedNode(g)
+}
+
+// ofFigures says when the load of a bottleneck can be trusted, or returns "" if it can now. It completes the word "once". A
+// node waits for all its groups, because their copies take its processors too. A blocked group holds up nothing else.
+func (w reliefWaits) ofFigures(b bottleneck) string {
+	for _, g := range b.groups {
+		isBlocked := w.blockerOf(g.ID).wait != Runs
+		if w.isSettling(g.ID) || (w.giving[g.ID] && !isBlocked) {
+			return fmt.Sprintf("no shard of group %d has moved for %v", g.ID, topology.LoadSettleTime)
+		}
+		if !w.isMeasured(g.ID) && !isBlocked {
+			return fmt.Sprintf("the leader of group %d has measured its load for %v", g.ID, topology.LoadSettleTime)
+		}
+	}
+	return ""
+}
+
+// ofOthers says what holds up a relief that was found without any waits. It completes the words "waits for".
+func (w reliefWaits) ofOthers(r shardRelief) string {
+	for _, m := range r.moves {
+		if blocked := cmp.Or(w.blockerOf(m.from.ID), w.blockerOf(m.to.ID)); blocked.wait != Runs {
+			var c Copy
+			c.waitFor(blocked)
+			return WaitOf(c).Show(topology.NamesIn(w.queue.state))
+		}
+	}
+	i := slices.IndexFunc(r.moves, func(m reliefMove) bool { g, _ := w.queue.state.Group(m.to.ID); return !w.mayTake(g) })
+	return fmt.Sprintf("a target such as group %d, whose shards, replicas or leader must first settle", r.moves[max(0, i)].to.ID)
+}
