@@ -40,6 +40,10 @@ func (view *clusterView) lacksIntact(id raft.GroupID) bool {
 	return hasDamage(observed) && !slices.ContainsFunc(observed.Members, view.isIntact)
 }
 
+// noteRepair makes the balancing of replicas wait for a change of a group's members. It does not wait for a group without
+// a whole replica, whose change may never end.
+func (p *planner) noteRepair(id raft.GroupID) { p.repairing = p.repairing || !p.lacksIntact(id) }
+
 // risksData reports whether a change would remove a replica that may have the last readable copy of a record. If no
 // intact replica stays, any replica may have that copy, even one that is damaged or down.
 func (view *clusterView) risksData(observed topology.ObservedGroup, staying []topology.ObservedMember) bool {

@@ -134,7 +134,7 @@ func (p *planner) planGroupReplicas(g topology.Group) {
 	switch missingVoters := size - len(kept); {
 	case p.followPlacement(set):
 	case missingVoters > 0 && learnersThatFit(p.state, len(voters)) == 0:
-		p.repairing = true
+		p.noteRepair(g.ID)
 		p.replaceVoters(g, observed, votersThatStay(p.state, voters, kept, missingVoters), nil, "the group needs room for a learner")
 	case missingVoters > 0 && len(learners) == 0 && !hasDamage(observed) && p.mayBeRemovedFirst(g, voters, size):
 	case missingVoters > 0:
@@ -150,7 +150,7 @@ func (p *planner) planGroupReplicas(g topology.Group) {
 	case len(usable) > 0 && len(kept) == size && p.evensZones(usable[0], kept):
 		p.swapConfig(g, observed, kept, usable[0])
 	case len(kept) < len(voters) || len(learners) > 0:
-		p.repairing = true
+		p.noteRepair(g.ID)
 		p.replaceVoters(g, observed, kept, nil, "replicas on drained or lost nodes and unneeded learners leave")
 	case hasDamage(observed): // Balancing waits for the repair.
 	case g.ID == raft.ConfigGroup:
@@ -202,7 +202,7 @@ func (view *clusterView) isQueuedRepair(g topology.Group, voters, kept []topolog
 // those in the most crowded zone, those that are not pinned, those in maintenance, and those on probation. Among equals it
 // keeps the preferred leader, or the current leader if the preferred one cannot lead, and picks the voters on the fullest nodes.
 func (p *planner) shrink(g topology.Group, observed topology.ObservedGroup, kept []topology.ObservedMember, size int, reason string) {
-	p.repairing = true
+	p.noteRepair(g.ID)
 	if p.pendingChanges >= changesMax {
 		return
 	}
@@ -287,7 +287,7 @@ func (p *planner) planRepair(g topology.Group, observed topology.ObservedGroup, 
 	candidates := p.trustedCandidates(p.candidatesWithRoom(g.ID, observed.Members), addable)
 	// Balancing waits for repairs, but not for those that cannot be done.
 	if g.ID != raft.ConfigGroup && len(usable)+len(candidates) > 0 {
-		p.repairing = true
+		p.noteRepair(g.ID)
 	}
 	if missing > 0 && len(candidates) == 0 && p.allReported && len(p.liveCandidates) >= len(observed.Members)+missing-(len(voters)-len(kept)) {
 		p.groupsWithoutRoom = append(p.groupsWithoutRoom, g.ID)

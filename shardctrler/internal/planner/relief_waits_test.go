@@ -31,7 +31,7 @@ func (f *busyFleet) nodesOf(id raft.GroupID) []raft.NodeID {
 }
 
 // apartFrom returns the groups that have no replica on a node.
-func (f *busyFleet) apartFrom(node raft.NodeID) (groups []raft.GroupID) {
+func (f *fleet) apartFrom(node raft.NodeID) (groups []raft.GroupID) {
 	for _, g := range topology.DataGroups(f.state) {
 		if !topology.HasMember(g, node) {
 			groups = append(groups, g.ID)
@@ -201,5 +201,18 @@ func TestAReliefDisplacesBalancing(t *testing.T) {
 	f.checkRelieved(9)
 	if queue := Queue(f.state, f.last); !queue[0].isRunning() || !slices.Contains(f.stuck, queue[0].Shard) {
 		t.Errorf("the balancing has not continued: %+v", queue)
+	}
+}
+
+// The group should lose replicas, but keeps all of them as long as none is whole.
+func TestAGroupWithoutAWholeReplicaHoldsUpNoBalancing(t *testing.T) {
+	f := newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 8, Level: protocol.Level8}, gb, machines(4, "a", 2 /* cores */, 100*gb))
+	f.damage(2, 0 /* unrepaired */, f.members(2)...)
+	f.mustOrder(topology.Set{Name: topology.SettingReplicas, Number: 1})
+	f.settle()
+	f.join(machines(1, "a", 2 /* cores */, 100*gb)...)
+	f.settle()
+	if without := f.apartFrom(f.state.LastNode); len(without) == 8 || len(f.members(2)) != 3 {
+		t.Errorf("the new node lacks the groups %v, and the damaged group has %s", without, topology.MembersText(f.members(2)))
 	}
 }
