@@ -78,7 +78,7 @@ func (p *planner) shardReliefText(b bottleneck) string {
 		return fmt.Sprintf("%s, once the load has lasted for %v", r.text(), r.wait())
 	case p.isHeldBack():
 		return r.text() + ", but an operator has paused or cancelled the moves"
-	case p.waitsForAllMoves():
+	case waitsForAllMoves(&p.clusterView):
 		return fmt.Sprintf("%s, once no shard has moved for %v; after `flotilla upgrade finish`, moves of other groups do not count",
 			r.text(), topology.LoadSettleTime)
 	}

@@ -19,7 +19,7 @@ const reasonsMax = 4
 // balanceLoad moves shards because of their load. Below feature level 7 it moves none.
 func (p *planner) balanceLoad() {
 	switch config := p.state.Config(); {
-	case len(config.Owners) == 0 || !p.mayBalanceData() || p.waitsForAllMoves():
+	case len(config.Owners) == 0 || !p.mayBalanceData() || waitsForAllMoves(&p.clusterView):
 	case len(p.newPreferred) > 0:
 		// The new leaders may be relief enough.
 	case !config.Noted && p.showsEffect(config.Expected.Group):

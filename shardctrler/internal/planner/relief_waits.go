@@ -15,7 +15,7 @@ import (
 
 // waitsForAllMoves reports whether a move anywhere holds up all reliefs. It does below feature level 8, because a scene
 // does not store there when the shards of each group have moved.
-func (view *clusterView) waitsForAllMoves() bool {
+func waitsForAllMoves(view *clusterView) bool {
 	return !view.state.Has(protocol.Level8) && (view.observed.Quiet < topology.LoadSettleTime || len(view.state.MovingShards()) > 0)
 }
 
