@@ -138,7 +138,7 @@ func (p *planner) planGroupReplicas(g topology.Group) {
 		p.replaceVoters(g, observed, votersThatStay(p.state, voters, kept, missingVoters), nil, "the group needs room for a learner")
 	case missingVoters > 0 && len(learners) == 0 && !hasDamage(observed) && p.mayBeRemovedFirst(g, voters, size):
 	case missingVoters > 0:
-		if p.isQueuedRepair(g, voters, kept) {
+		if isQueuedRepair(&p.clusterView, g, voters, kept) {
 			// If the group has more learners than it needs, it keeps those that are ready.
 			slices.SortStableFunc(usable, func(a, b topology.ObservedMember) int { return falseFirst(!p.mayVote(a), !p.mayVote(b)) })
 		}
@@ -192,7 +192,7 @@ func (view *clusterView) hasLostVoter(voters []topology.ObservedMember) bool {
 
 // isQueuedRepair reports whether the queue copies the replicas of a group, and one of its voters is lost or must be
 // replaced because of damage.
-func (view *clusterView) isQueuedRepair(g topology.Group, voters, kept []topology.ObservedMember) bool {
+func isQueuedRepair(view *clusterView, g topology.Group, voters, kept []topology.ObservedMember) bool {
 	isOverdue := func(m topology.ObservedMember) bool { return view.isRepairOverdue(m) && !slices.Contains(kept, m) }
 	// The queue needs the operations BeginMoves and HoldCopies.
 	return view.state.Has(protocol.Level6) && g.ID != raft.ConfigGroup && (view.hasLostVoter(voters) || slices.ContainsFunc(voters, isOverdue))
@@ -255,7 +255,7 @@ func (view *clusterView) wantedSize(g topology.Group, voters []topology.Observed
 		return len(voters)
 	}
 	size := max(keptVoters, 1)
-	if keptVoters+view.countFreeWhenBack(voters) >= ConfigReplicasMin && len(voters) >= ConfigReplicasMin {
+	if keptVoters+countFreeWhenBack(view, voters) >= ConfigReplicasMin && len(voters) >= ConfigReplicasMin {
 		// The restart of a free node must not leave the group unable to survive a failure.
 		size = max(size, ConfigReplicasMin)
 	}
@@ -268,7 +268,7 @@ func (view *clusterView) wantedSize(g topology.Group, voters []topology.Observed
 }
 
 // countFreeWhenBack counts the nodes that could join these voters, including those that are away but not given up.
-func (view *clusterView) countFreeWhenBack(voters []topology.ObservedMember) (n int) {
+func countFreeWhenBack(view *clusterView, voters []topology.ObservedMember) (n int) {
 	for _, node := range view.state.Nodes {
 		if view.keepsReplicas(node.ID) && !slices.ContainsFunc(voters, func(m topology.ObservedMember) bool { return m.Node == node.ID }) {
 			n++
@@ -316,7 +316,7 @@ func (p *planner) planRepair(g topology.Group, observed topology.ObservedGroup, 
 	// Learners usually become voters together. But they do not wait for a held one, except as below, and a repair waits
 	// for no other learner at all. Those that are not ready stay learners.
 	var later []topology.ObservedMember
-	isRepair := p.isQueuedRepair(g, voters, kept)
+	isRepair := isQueuedRepair(&p.clusterView, g, voters, kept)
 	for _, m := range usable {
 		isHeld := !isCaughtUp(m) && p.state.Holds.HasReplica(raft.ReplicaKey{Group: g.ID, Replica: m.Replica})
 		if isHeld || (isRepair && !p.mayVote(m)) {
@@ -405,7 +405,7 @@ func (p *planner) replaceVoters(g topology.Group, observed topology.ObservedGrou
 		}
 	}
 	stayingVoters, _ := splitMembers(staying)
-	if voters := append(stayingVoters, promoted...); p.countPresent(g, voters) <= len(voters)/2 {
+	if voters := append(stayingVoters, promoted...); countPresent(&p.clusterView, g, voters) <= len(voters)/2 {
 		// The new membership would have no majority.
 		return
 	}
@@ -421,7 +421,7 @@ func (p *planner) replaceVoters(g topology.Group, observed topology.ObservedGrou
 // After the config group has got a new leader, all nodes count as alive at first. A failed node can be recognised by
 // its lag, however, because it lacks the latest entries. In the config group, even a lag of one entry counts, because
 // that entry may be the operation that led to this change.
-func (view *clusterView) countPresent(g topology.Group, voters []topology.ObservedMember) (present int) {
+func countPresent(view *clusterView, g topology.Group, voters []topology.ObservedMember) (present int) {
 	lagMax := int64(LearnerLagMax)
 	if g.ID == raft.ConfigGroup {
 		lagMax = 0
