@@ -34,8 +34,7 @@ const (
 // share of each group depends on all others, and a size that is a little off can wait.
 func (p *planner) isAtRest() bool {
 	s := p.state
-	anyMoves := len(p.routes) > 0 || len(s.MovingShards()) > 0
-	if len(s.Config().Owners) == 0 || p.observed.Quiet < topology.LoadSettleTime || anyMoves || len(p.operations) > 0 || !p.mayBalanceData() {
+	if len(s.Config().Owners) == 0 || !isQuiet(&p.clusterView) || len(p.operations) > 0 || !p.mayBalanceData() {
 		return false
 	}
 	return !slices.ContainsFunc(topology.DataGroups(s), func(g topology.Group) bool {

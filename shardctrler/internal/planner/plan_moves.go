@@ -28,7 +28,11 @@ func (p *planner) planCopies() {
 
 // startMove plans to record the move of a shard.
 func (p *planner) startMove(shard shardmap.ShardID, from, to raft.GroupID) {
-	config := p.state.Config()
+	// Later configs may have come while the shard waited for its turn.
+	config, isKnown := assignedSince(p.state, shard)
+	if !isKnown || config.Num == 1 {
+		config = p.state.Config()
+	}
 	p.add(topology.StartMove{Shard: shard, From: from, To: to, Generation: p.state.Shards[shard].Generation}, "config %d: %s", config.Num, config.Reason)
 }
 

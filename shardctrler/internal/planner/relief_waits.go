@@ -16,7 +16,12 @@ import (
 // waitsForAllMoves reports whether a move anywhere holds up all reliefs. It does below feature level 8, because a scene
 // does not store there when the shards of each group have moved.
 func waitsForAllMoves(view *clusterView) bool {
-	return !view.state.Has(protocol.Level8) && (view.observed.Quiet < topology.LoadSettleTime || len(view.state.MovingShards()) > 0)
+	return !view.state.Has(protocol.Level8) && !isQuiet(view)
+}
+
+// isQuiet reports whether no shard moves, is due to move, or has moved in the last LoadSettleTime.
+func isQuiet(view *clusterView) bool {
+	return view.observed.Quiet >= topology.LoadSettleTime && len(view.routes) == 0 && len(view.state.MovingShards()) == 0
 }
 
 // reliefWaits knows what the reliefs of a plan wait for. With the zero value they wait for nothing.

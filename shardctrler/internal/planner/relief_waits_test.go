@@ -9,6 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // startEndlessMove begins the move of a shard between two groups. It runs until the test clears the field stuck.
@@ -214,5 +215,28 @@ func TestAGroupWithoutAWholeReplicaHoldsUpNoBalancing(t *testing.T) {
 	f.settle()
 	if without := f.apartFrom(f.state.LastNode); len(without) == 8 || len(f.members(2)) != 3 {
 		t.Errorf("the new node lacks the groups %v, and the damaged group has %s", without, topology.MembersText(f.members(2)))
+	}
+}
+
+func TestAReliefDoesNotMakeAnOrderCountAsBalancing(t *testing.T) {
+	f := newBusyFleet(t, topology.Init{Shards: 128, Replicas: 3, Groups: 16}, 128*64*mb, machines(3, "abc", 4 /* cores */, 100*gb))
+	f.stuck = f.state.ShardsOf(2)
+	f.mustOrder(topology.RemoveGroup{Group: 2})
+	order := f.state.Config()
+	hot := slices.IndexFunc(f.state.Groups, func(g topology.Group) bool {
+		return g.ID > 2 && !slices.ContainsFunc(f.stuck, func(s shardmap.ShardID) bool { return order.Owners[s] == g.ID })
+	})
+	f.spread(f.reads, f.state.Groups[hot].ID, 0.9)
+	f.run(5 * time.Minute)
+	f.checkRelieved(f.state.Groups[hot].ID)
+	f.mustOrder(topology.Set{Name: topology.SettingBalancing, Number: 0})
+	if g, _ := f.state.Group(2); !g.Leaving {
+		t.Error("turning balancing off has withdrawn the order")
+	}
+	m, _ := topology.MoveOf(f.state, f.stuck[0])
+	f.mustOrder(topology.ReportMove{Move: m.ID, State: topology.MoveCancelled, Bytes: -1})
+	f.run(f.tick)
+	if m, _ = topology.MoveOf(f.state, f.stuck[0]); !strings.HasSuffix(m.Reason, order.Reason) {
+		t.Errorf("a move of the order is recorded again with the reason %q", m.Reason)
 	}
 }

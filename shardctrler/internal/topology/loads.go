@@ -46,11 +46,27 @@ func (d *draft) reassign(o Operation, r Reassign) error {
 	if err != nil {
 		return err
 	}
+	// Turning balancing off must not withdraw the moves of an order that runs beside a relief.
+	keepsOrder := d.Has(protocol.Level8) && d.isRegroupingByOrder()
 	d.addConfig(o.Reason, owners, config.Pinned)
-	d.Configs[len(d.Configs)-1].Balancing = d.Has(protocol.Level6)
+	d.Configs[len(d.Configs)-1].Balancing = d.Has(protocol.Level6) && !keepsOrder
 	d.Configs[len(d.Configs)-1].Expected = r.Expected
 	d.addOperationEvent(d.withID(o), r.Kind(), "cluster", fmt.Sprintf("config %d: %s", d.Config().Num, o.Reason))
 	return nil
+}
+
+// isRegroupingByOrder reports whether shards have yet to move because an operator has added or removed groups.
+func (d *draft) isRegroupingByOrder() bool {
+	config := d.Config()
+	if config.Balancing {
+		return false
+	}
+	for i, owner := range config.Owners {
+		if _, isPinned := slices.BinarySearch(config.Pinned, shardmap.ShardID(i)); !isPinned && d.Shards[i].Group != owner {
+			return true
+		}
+	}
+	return false
 }
 
 // noteEffect records that the effect of the last Reassign has been measured.

@@ -174,7 +174,8 @@ type Config struct {
 	Expected Expectation
 	Noted    bool
 	// Balancing is true if the planner was the last to distribute the shards that are not pinned, and false if an order
-	// to add or remove groups was. It is false below feature level 6.
+	// to add or remove groups was. From feature level 8 on, a Reassign leaves it false while that order is unfinished. It is
+	// false below feature level 6.
 	Balancing bool
 }
 
