@@ -431,7 +431,9 @@ func (w *mapWatch) target(addr string) Target {
 	}
 	target.ClusterID = m.ClusterID
 	for _, n := range m.Nodes {
-		if n.Addr == addr && n.State != shardmap.NodeRemoved {
+		// A node that is down may have left its address to another one.
+		isFormerOwner := n.State == shardmap.NodeDown && target.Node != 0
+		if n.Addr == addr && n.State != shardmap.NodeRemoved && !isFormerOwner {
 			target.Node = n.ID
 		}
 	}

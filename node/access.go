@@ -11,7 +11,8 @@ import (
 // newGuard returns the guard that authenticates the callers of the gRPC port and of the web
 // page.
 func (n *Node) newGuard() *guard.Guard {
-	g := guard.New(guard.Options{Users: n.users, HasTLS: n.security.Files != nil, Name: n.options.Name, MovedAddresses: n.gossipedAddresses, Cluster: n.ctrl,
+	g := guard.New(guard.Options{Users: n.users, HasTLS: n.security.Files != nil, Name: n.options.Name, Self: n.view.Self,
+		MovedAddresses: n.gossipedAddresses, Cluster: n.ctrl,
 		RedisPasswords:  access.HashNodePasswords(n.options.RespPassword, n.options.RespPasswordTyped),
 		HasPagePassword: n.options.HTTPPassword != ""})
 	g.LoadClients(n.options.DataDir, n.logger)

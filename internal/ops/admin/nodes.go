@@ -65,8 +65,12 @@ func (n *Nodes) Map(ctx context.Context) (*shardmap.Map, error) {
 func (n *Nodes) AddMembers(cluster string, nodes ...*flotillav1.Node) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	inUse := make(map[string]bool)
 	for _, node := range nodes {
-		if _, taken := n.members[node.GetAddr()]; !taken || node.GetState() != shardmap.NodeRemoved.String() {
+		// A node that is down may have left its address to another one.
+		isFormerOwner := node.GetState() == shardmap.NodeDown.String() && inUse[node.GetAddr()]
+		if _, taken := n.members[node.GetAddr()]; !taken || (node.GetState() != shardmap.NodeRemoved.String() && !isFormerOwner) {
+			inUse[node.GetAddr()] = node.GetState() != shardmap.NodeDown.String() && node.GetState() != shardmap.NodeRemoved.String()
 			n.members[node.GetAddr()] = reach.Target{Addr: node.GetAddr(), ClusterID: cluster, Node: node.GetId()}
 		}
 	}

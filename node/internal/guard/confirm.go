@@ -33,7 +33,7 @@ func (g *Guard) awaitConfirmations(ctx context.Context, revision uint64) (names 
 	confirmed := make([]bool, len(nodes))
 	var calls sync.WaitGroup
 	for i, n := range nodes {
-		if n.State != shardmap.NodeDown || n.Name == g.options.Name {
+		if n.State != shardmap.NodeDown || n.ID == g.options.Self() {
 			calls.Go(func() { confirmed[i] = g.awaitRevision(ctx, n, revision) })
 		}
 	}
@@ -49,7 +49,7 @@ func (g *Guard) awaitConfirmations(ctx context.Context, revision uint64) (names 
 // awaitRevision polls one node until it has the revision. It returns false if the node is unreachable, or if ctx ends.
 func (g *Guard) awaitRevision(ctx context.Context, n shardmap.Node, revision uint64) bool {
 	r := &flotillav1.GetUsersRequest{AwaitRevision: revision}
-	if n.Name == g.options.Name {
+	if n.ID == g.options.Self() {
 		users, _ := g.options.Cluster.UsersRevision(ctx, r)
 		return users.GetRevision() >= revision
 	}

@@ -24,6 +24,8 @@ type Options struct {
 	HasTLS bool
 	// Name is the name of this node.
 	Name string
+	// Self returns the ID of this node. In the map, another node may have its name.
+	Self func() raft.NodeID
 	// MovedAddresses returns new addresses of nodes that the map does not have yet. If all nodes change their addresses at once,
 	// they must accept each other before they can update the map.
 	MovedAddresses func(*shardmap.Map) []string

@@ -43,7 +43,8 @@ var errNoMap = status.Error(codes.Unavailable, "no map")
 // newWorld returns a guard without a map.
 func newWorld(t *testing.T, hasTLS bool) *world {
 	w := &world{t: t, shardMap: shardmap.Map{ClusterID: "c", Nodes: []shardmap.Node{{ID: 1, Name: "n1", Addr: "n1.test:7000"}}}}
-	w.Guard = New(Options{Users: access.NewUsers(), HasTLS: hasTLS, Name: "n1", Cluster: w, MovedAddresses: func(*shardmap.Map) []string { return w.movedAddrs }})
+	w.Guard = New(Options{Users: access.NewUsers(), HasTLS: hasTLS, Name: "n1", Self: func() raft.NodeID { return 1 },
+		Cluster: w, MovedAddresses: func(*shardmap.Map) []string { return w.movedAddrs }})
 	return w
 }
 

@@ -127,7 +127,7 @@ func (g *Guard) warnings() (all []string) {
 func (g *Guard) addOthers(ctx context.Context, merged *flotillav1.AccessRecord, m *shardmap.Map, r *flotillav1.GetAccessRecordRequest) {
 	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
 	defer cancel()
-	others := slices.DeleteFunc(slices.Clone(m.Nodes), func(n shardmap.Node) bool { return n.Name == g.options.Name })
+	others := slices.DeleteFunc(slices.Clone(m.Nodes), func(n shardmap.Node) bool { return n.ID == g.options.Self() })
 	records := make([]*flotillav1.AccessRecord, len(others))
 	var calls sync.WaitGroup
 	for i, n := range others {

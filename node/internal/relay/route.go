@@ -117,7 +117,13 @@ func (r *Relay) peerAt(addr string) (raft.NodeID, bool) {
 	if self == 0 || m == nil {
 		return 0, false
 	}
-	i := slices.IndexFunc(m.Nodes, func(n shardmap.Node) bool { return n.Addr == addr && n.State != shardmap.NodeRemoved })
+	// A node that is down may have left its address to another one.
+	i := slices.IndexFunc(m.Nodes, func(n shardmap.Node) bool {
+		return n.Addr == addr && (n.State == shardmap.NodeUp || n.State == shardmap.NodeDraining)
+	})
+	if i < 0 {
+		i = slices.IndexFunc(m.Nodes, func(n shardmap.Node) bool { return n.Addr == addr && n.State != shardmap.NodeRemoved })
+	}
 	if i < 0 || m.Nodes[i].ID == self {
 		return 0, false
 	}
