@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/nodename"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -31,8 +32,11 @@ type Scaler struct {
 }
 
 // ordinalOf returns the number at the end of a node's name. It returns false unless the name has the form
-// Name-NUMBER.
-func (s *Scaler) ordinalOf(n *flotillav1.Node) (uint64, bool) { return s.ordinalIn(n.GetName()) }
+// Name-NUMBER. A node whose name another one has taken keeps its number, because its volume may be back in that pod.
+func (s *Scaler) ordinalOf(n *flotillav1.Node) (uint64, bool) {
+	name, _ := nodename.Original(n.GetName(), n.GetId())
+	return s.ordinalIn(name)
+}
 
 func (s *Scaler) ordinalIn(name string) (uint64, bool) {
 	text, ok := strings.CutPrefix(name, s.Name+"-")
@@ -94,9 +98,23 @@ func (s *Scaler) undrainKept(ctx context.Context) (others []*flotillav1.Node, m 
 // Prepare drains the nodes that are not kept, and waits until they have no replicas.
 func (s *Scaler) Prepare(ctx context.Context) error {
 	others, m, err := s.undrainKept(ctx)
-	if err != nil {
-		return err
+	for err == nil {
+		if err := s.empty(ctx, others, m); err != nil {
+			return err
+		}
+		// If a pod has lost its disk meanwhile, a new node has its name, and may have received replicas.
+		emptied := orderWithout(others).LeavingNodes
+		others, m, err = s.undrainKept(ctx)
+		others = slices.DeleteFunc(others, func(n *flotillav1.Node) bool { return slices.Contains(emptied, n.Id) })
+		if len(others) == 0 {
+			break
+		}
 	}
+	return err
+}
+
+// empty drains nodes, and waits until they have no replicas.
+func (s *Scaler) empty(ctx context.Context, others []*flotillav1.Node, m *flotillav1.ShardMap) error {
 	for _, n := range others {
 		if groups := groupsOn(m, n.Id); n.State == "down" && len(groups) > 0 {
 			return fmt.Errorf("node %s is down and still has replicas of groups %s: start it again, or run flotilla node remove %s if it is lost", n.Name, shardctrler.IDsText(groups), n.Name)
