@@ -28,6 +28,7 @@ func (n *Node) concerns() []*flotillav1.Concern {
 		concern.NodeOnProbation.Warnings(n.probation.DiskErrorWarnings()...),
 		concern.Other.Warnings(n.peerMemory.Warnings(n.admission.Budget().Peak)...),
 		concern.Other.Warnings(neighbours.ClusterNameWarnings(n.options.ClusterName, n.gossip.CurrentMap())...),
+		concern.Other.Warnings(neighbours.ReplacedWarnings(n.options.Name, n.view.Self(), n.gossip.CurrentMap())...),
 		concern.Other.Warnings(n.gossip.SplitWarnings(n.view.Self(), n.transport.Alive)...),
 		concern.Other.Warnings(n.security.Warnings()...),
 		concern.Other.Warnings(n.newerUsers.Warnings()...),

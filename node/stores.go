@@ -199,8 +199,8 @@ func explainOpenError(err error, dataDir, nodeName string) error {
 		return explainStoreError(err, dataDir)
 	}
 	if errors.As(err, new(*logstore.DamagedError)) || errors.As(err, new(*statestore.DamagedError)) {
-		err = fmt.Errorf("%w. If other nodes have the data, run `flotilla node remove %s`, move the data directory away, "+
-			"and start the node with --join", err, nodeName)
+		err = fmt.Errorf("%w. If other nodes have the data, move the data directory away, and start the node with --join. "+
+			"It then says how long it waits for its name; `flotilla node remove %s` ends that wait", err, nodeName)
 	}
 	return datadir.WrapError(dataDir, err)
 }

@@ -124,6 +124,9 @@ type Controller struct {
 	identitySem chan struct{}
 	// candidacy is this node's attempt to create a cluster.
 	candidacy lockedCandidacy
+	// registration says why this node is not registered, and applicants which other nodes wait for their names.
+	registration registrationState
+	applicants   applicants
 	// proposalSem is a semaphore that limits the pending proposals.
 	proposalSem chan struct{}
 	// upgradeSem is a semaphore that is held while this node raises the feature level.
@@ -152,8 +155,6 @@ type Controller struct {
 	// unconfirmed equals machine while read barriers on the config group time out; see confirmReplica. The node then
 	// does not take its map from that state machine.
 	unconfirmed *Machine
-	// ownRefusal is the reason why the registration was refused, or empty.
-	ownRefusal string
 	// waits describes what the reconciler's operations are waiting for.
 	waits []*flotillav1.Wait
 	// awaitedNodes lists the nodes whose first report the planner is waiting for.
@@ -215,7 +216,7 @@ func (c *Controller) Attach(id Identity, host Host) {
 
 // Start starts the background work: registering the node, following the map, and reconciling.
 func (c *Controller) Start() {
-	loops := []func(context.Context){c.register, c.maps.run, c.saveMaps, c.confirmReplica, c.followUsers, c.reconcile, c.compareInBackground}
+	loops := []func(context.Context){c.register, c.reclaimName, c.maps.run, c.saveMaps, c.confirmReplica, c.followUsers, c.reconcile, c.compareInBackground}
 	for _, run := range loops {
 		c.running.Go(func() { run(c.ctx) })
 	}
@@ -243,9 +244,8 @@ func (c *Controller) Maps() *MapSource { return c.maps }
 // WaitingFor lists what the node is still waiting for in order to get an identity and a map. It returns nil once the
 // node has both, unless its registration is refused.
 func (c *Controller) WaitingFor() []string {
-	c.mu.Lock()
-	id, refusal := c.id, c.ownRefusal
-	c.mu.Unlock()
+	id := c.identity()
+	refusal, isUnanswered := c.registration.get()
 	obstacle, ignored := c.options.Joining()
 	isAlone := id.Node == 0 && len(c.peerAddrs()) == 0
 	switch {
@@ -253,6 +253,8 @@ func (c *Controller) WaitingFor() []string {
 		return []string{"a cluster to join: " + obstacle}
 	case refusal != "":
 		return []string{"registration, which is refused: " + refusal}
+	case isUnanswered:
+		return []string{"registration: " + unansweredText}
 	case isAlone && ignored != "":
 		return []string{"init; " + ignored}
 	case isAlone:

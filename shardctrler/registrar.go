@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -70,11 +71,75 @@ func isRefusal(err error) bool {
 	return false
 }
 
+// unansweredText explains the wait of a new node that has found its cluster.
+const unansweredText = "the config group of its cluster does not answer. See flotilla status at another node, and do not run init"
+
+// registrationState says why this node is not registered. It is safe for concurrent use.
+type registrationState struct {
+	mu sync.Mutex
+	// refusal is the reason why the registration was refused, or empty.
+	refusal string
+	// isUnanswered is true if a node without an identity has had no answer for registerLogEvery.
+	isUnanswered bool
+	// wasNameTaken is true once a cluster has refused the node because another one has its name.
+	wasNameTaken bool
+}
+
+// setRefused records a refusal, and reports whether its reason is new.
+func (s *registrationState) setRefused(refusal *status.Status) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	isNew := s.refusal != refusal.Message()
+	s.refusal, s.isUnanswered = refusal.Message(), false
+	s.wasNameTaken = s.wasNameTaken || refusal.Code() == codes.AlreadyExists
+	return isNew
+}
+
+// setUnanswered also drops the last refusal, because the time that it names may have passed.
+func (s *registrationState) setUnanswered() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.refusal, s.isUnanswered = "", true
+}
+
+func (s *registrationState) setRegistered() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.refusal, s.isUnanswered, s.wasNameTaken = "", false, false
+}
+
+func (s *registrationState) get() (refusal string, isUnanswered bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.refusal, s.isUnanswered
+}
+
+func (s *registrationState) isNameTaken() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.wasNameTaken
+}
+
+// obstacle returns why a cluster that the node has found does not admit it yet, or "".
+func (s *registrationState) obstacle() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.isUnanswered:
+		return unansweredText
+	case s.wasNameTaken:
+		return s.refusal
+	}
+	return ""
+}
+
 // register runs until the node is registered with its present addresses.
 func (c *Controller) register(ctx context.Context) {
 	r := new(registrar)
 	// Starting from now delays the first warning, because a cluster may need some time to start.
 	loggedAt := time.Now()
+	// askingSince is when the node began to ask a cluster that has not answered since.
+	askingSince := loggedAt
 	for ctx.Err() == nil {
 		viewChanged := c.News()
 		addrs := c.registerAddrs()
@@ -87,7 +152,13 @@ func (c *Controller) register(ctx context.Context) {
 		if !errors.Is(err, errNoPeer) {
 			wait = r.recordFailure(err, len(addrs))
 		}
-		if r.refusal != "" && c.setRefusal(r.refusal) {
+		isAlone := errors.Is(err, errNoPeer) && !c.registration.isNameTaken()
+		if isAlone || isRefusal(err) {
+			askingSince = time.Now()
+		} else if time.Since(askingSince) > registerLogEvery && c.identity().Node == 0 {
+			c.registration.setUnanswered()
+		}
+		if isRefusal(err) && c.registration.setRefused(status.Convert(err)) {
 			c.logger.Warn("registration refused", "reason", r.refusal)
 		} else if r.refusal == "" && !errors.Is(err, errNoPeer) && time.Since(loggedAt) > registerLogEvery {
 			loggedAt = time.Now()
@@ -207,6 +278,6 @@ func (c *Controller) storeRegistration(ctx context.Context, previous Identity, a
 	if m, err := mapFromWire(answer.Map); err == nil {
 		c.maps.offer(m)
 	}
-	c.setRefusal("")
+	c.registration.setRegistered()
 	return nil
 }

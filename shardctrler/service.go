@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -115,6 +116,10 @@ func (c *Controller) foundCluster(ctx context.Context, clusterID string, levelMi
 		}
 		return Identity{}, nil, fmt.Errorf("%w: this is node %d of cluster %s", topology.ErrInitialised, id.Node, id.ClusterID)
 	}
+	if c.registration.isNameTaken() {
+		// The cluster may be out of reach now, but it exists.
+		return Identity{}, nil, fmt.Errorf("%w: this node waits for its name in that cluster. If that is gone for good, restart the node", ErrHeardOfCluster)
+	}
 	defer c.candidacy.update((*candidacy).withdraw)
 	level := uint32(0)
 	level, silentAddrs, err = c.awaitAgreement(ctx)
@@ -202,10 +207,12 @@ func (c *Controller) registerHere(ctx context.Context, command topology.Register
 	if s.Has(protocol.Level2) {
 		command.Highest = highest
 	}
+	now := time.Now()
+	changes, refusal := topology.TryRegister(s, command, now.UnixMilli())
 	if n, known, err := s.CheckRegister(command); err == nil && known {
 		// Commit the change as an order, which takes effect at most once. A delayed duplicate could otherwise restore
 		// the addresses of an earlier start.
-		if n.Registration != command.Registration {
+		if changes {
 			if _, s, err = c.decideOrder(ctx, plainOrder(subjectOf(subjectNodes, "node", n.ID), command)); err != nil {
 				return nil, err
 			}
@@ -215,10 +222,15 @@ func (c *Controller) registerHere(ctx context.Context, command topology.Register
 	if clustername.Differ(clusterName, s.Policy.ClusterName) {
 		return nil, topology.Invalidf("the cluster has the name %q, but --cluster-name is %.140q: correct it or --join", s.Policy.ClusterName, clusterName)
 	}
+	if taken, isTaken := errors.AsType[*topology.NameTakenError](refusal); isTaken {
+		// The node asks every second while it waits, which must not fill the log.
+		return nil, c.applicants.refuse(s, command.Addr, taken, now)
+	}
 	answer, err := c.propose(ctx, command)
 	if err != nil {
 		return nil, err
 	}
+	c.applicants.admit(command.Name)
 	registered, ok := answer.(topology.Registered)
 	if !ok {
 		return nil, fmt.Errorf("unexpected answer %T to a registration", answer)

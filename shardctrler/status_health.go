@@ -34,7 +34,7 @@ func (c *Controller) addOwnHealth(r *flotillav1.NodeReport) {
 	lead, leads := c.currentLeadership()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r.Oversight = c.oversight
+	r.Oversight = c.applicants.addTo(c.oversight, time.Now())
 	isOfCurrentTerm := leads && lead.term == c.progress.term
 	if isOfCurrentTerm || time.Since(c.progress.measuredAt) < progressRetention {
 		r.Progress = c.progress.last

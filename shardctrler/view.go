@@ -141,10 +141,13 @@ func (c *Controller) noMap() error {
 	return errNoMap
 }
 
-// noCluster returns why this node has no cluster: its settings contradict each other, no cluster exists yet, or the node
-// cannot tell, because nobody answers at its join addresses.
+// noCluster returns why this node has no cluster: its settings contradict each other, its cluster has not admitted it, no
+// cluster exists yet, or the node cannot tell, because nobody answers at its join addresses.
 func (c *Controller) noCluster() error {
 	if obstacle, _ := c.options.Joining(); obstacle != "" {
+		return &undecidedError{obstacle}
+	}
+	if obstacle := c.registration.obstacle(); obstacle != "" {
 		return &undecidedError{obstacle}
 	}
 	if c.options.Silent != nil {
@@ -169,7 +172,8 @@ func (e *isolatedError) Error() string {
 // Is makes the error match ErrNotInitialised.
 func (e *isolatedError) Is(target error) bool { return target == topology.ErrNotInitialised }
 
-// undecidedError means that a node has no cluster, because its settings lead to a wrong one or to several.
+// undecidedError means that a node has no cluster, because its settings lead to a wrong one or to several, or
+// because the right one has not admitted it.
 type undecidedError struct{ obstacle string }
 
 func (e *undecidedError) Error() string { return isolatedText + ", because " + e.obstacle }
@@ -222,16 +226,6 @@ func (c *Controller) takeHints(s *topology.State) []LeaderHint {
 		take(m.To)
 	}
 	return hints
-}
-
-// setRefusal records why registration is refused, and reports whether the reason is
-// new.
-func (c *Controller) setRefusal(refusal string) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	isNew := c.ownRefusal != refusal
-	c.ownRefusal = refusal
-	return isNew
 }
 
 func (c *Controller) setWaits(waits []*flotillav1.Wait, notes planner.Notes, oversight *flotillav1.Oversight) {

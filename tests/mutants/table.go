@@ -20,6 +20,7 @@ func allMutants() []*mutant {
 		etcdMutants(), etcdCrowdMutants(), chaosMutants(), pingMutants(), paceMutants(), libraryMutants(), revocationMutants(), promiseMutants(), partitionMutants(), ownerMutants(), rsmMutants(), rsmGuardMutants(),
 		undoMutants(),
 		eventMutants(), standbyMutants(), successionMutants(), healthMutants(), historyMutants(), queueMutants(), scanMutants(),
+		lostDiskMutants(),
 		usageMutants(),
 	)
 }
