@@ -165,7 +165,8 @@ func newRemoveNodeCommand(g *cli.Globals) *cobra.Command {
   are damaged, it may have the last readable copy, and you need --accept-loss.
 
 A removal cannot be undone. To use the machine again, empty its data directory
-and start it as a new node; it may have the same name.`,
+and start it as a new node; it may have the same name. A node that has only lost
+its disk needs no removal: it takes its old name after replace-after.`,
 		Example: "  flotilla node remove n3 --wait",
 		Args:    cli.CheckArgs,
 	}
