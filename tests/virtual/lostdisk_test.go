@@ -167,6 +167,13 @@ func (d *lostDisks) concerns() (texts string) {
 	return texts
 }
 
+func (d *lostDisks) wantNoConcernOfNames() {
+	d.t.Helper()
+	if concerns := d.concerns(); strings.Contains(concerns, "data directory") || strings.Contains(concerns, "is down") {
+		d.t.Errorf("the status still says: %s", concerns)
+	}
+}
+
 func containing(text, part string) error {
 	if !strings.Contains(text, part) {
 		return fmt.Errorf("%q lacks %q", text, part)
@@ -209,9 +216,7 @@ func TestANodeWithAnEmptyDiskIsTakenIn(t *testing.T) {
 			d.t.Errorf("the node has joined after %v, want up to 10s more than replace-after", took)
 		}
 		d.waitRebuilt(0)
-		if concerns := d.concerns(); strings.Contains(concerns, "n1") {
-			d.t.Errorf("the status still says: %s", concerns)
-		}
+		d.wantNoConcernOfNames()
 		d.wantNoFailedWrite()
 	})
 }
@@ -297,9 +302,10 @@ func TestAnOldDirectoryReturnsWhileItsSuccessorWaits(t *testing.T) {
 		d.restartWith(2, dir)
 		d.waitRebuilt(2)
 		time.Sleep(2 * diskReplaceAfter)
-		if got, concerns := d.ID(2), d.concerns(); got != id || strings.Contains(concerns, "n3") {
-			d.t.Errorf("n3 is node %d, want %d. The status says: %s", got, id, concerns)
+		if got := d.ID(2); got != id {
+			d.t.Errorf("n3 is node %d, want %d", got, id)
 		}
+		d.wantNoConcernOfNames()
 	})
 }
 
