@@ -38,3 +38,15 @@ func TestAGroupThatShrinksKeepsTheNodeThatHasJustReturned(t *testing.T) {
 		}
 	}
 }
+
+func TestARecoveredGroupThatIsDeletedIsNotAskedForItsShards(t *testing.T) {
+	w := newPlainWorld(t, 3, "a", 3 /* replicas */, 1 /* groups */)
+	add, _ := AddGroupsCommand(w.state, w.observe(), 1, 0)
+	w.mustOrder(topology.PauseMoves{}, add)
+	w.rest()
+	m := w.members[3][0]
+	w.mustOrder(topology.RecoverGroup{Group: 3, Node: m.Node, Replica: m.Replica})
+	w.carryOut()
+	w.mustOrder(topology.RemoveGroup{Group: 3}, topology.Set{Name: topology.SettingReplicas, Number: 1}, topology.ResumeMoves{})
+	w.mustReachGoals()
+}

@@ -91,6 +91,9 @@ func (p *planner) settleDoubts() {
 		if _, pending := p.state.PendingFor(doubt.Group); doubt.Settled || !exists || !g.Born || pending || p.pending[g.ID] || !known || observed.Leader == 0 {
 			continue
 		}
+		if slices.ContainsFunc(p.operations, func(o topology.Operation) bool { b, ok := o.Body.(topology.DestroyGroup); return ok && b.Group == g.ID }) {
+			continue
+		}
 		p.add(topology.Settle{Group: g.ID}, "after a recovery, compare the shards of the group with the shard table")
 	}
 }
