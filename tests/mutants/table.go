@@ -18,7 +18,7 @@ func allMutants() []*mutant {
 		stringMutants(), backupMutants(), insertMutants(), slipMutants(), importMutants(), importFileMutants(),
 		clientMutants(), userMutants(), guardMutants(), userLimitMutants(), rightMutants(), verifyMutants(),
 		etcdMutants(), etcdCrowdMutants(), chaosMutants(), pingMutants(), paceMutants(), libraryMutants(), revocationMutants(), promiseMutants(), partitionMutants(), ownerMutants(), rsmMutants(), rsmGuardMutants(),
-		undoMutants(),
+		undoMutants(), restMutants(),
 		eventMutants(), standbyMutants(), successionMutants(), healthMutants(), historyMutants(), queueMutants(), scanMutants(),
 		lostDiskMutants(),
 		usageMutants(),

@@ -39,13 +39,17 @@ func TestTheConfigGroupIsDrainedToASingleNewNode(t *testing.T) {
 
 func TestTheConfigGroupDoesNotShrinkWhileAFreeNodeRestarts(t *testing.T) {
 	w := newPlainWorld(t, 4, "a", 1 /* replicas */, 3 /* groups */)
-	w.stop(4)
-	w.mustOrder(topology.DrainNode{Node: 2})
-	w.runWhileBusy()
+	g, _ := w.state.Group(raft.ConfigGroup)
+	free := w.freeNodes(g)[0]
+	w.stop(free)
+	w.mustOrder(topology.DrainNode{Node: g.Members[1].Node})
+	for range 10 {
+		w.step(worldStep)
+	}
 	if voters := votersOf(w.members[raft.ConfigGroup]); len(voters) != 3 {
 		t.Fatalf("the config group has the voters %s, want three", topology.MembersText(voters))
 	}
-	w.restart(4)
+	w.restart(free)
 	w.mustReachGoals()
 }
 

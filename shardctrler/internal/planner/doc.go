@@ -54,11 +54,12 @@
 //     a replay lacks them. observed.go removes the inputs that the cluster's level does not store;
 //   - if it waits for time to pass: an obstacle in outlook.go, so that operators see what the cluster waits for;
 //   - if it decides where something is: a fact in explain.go;
-//   - a test on a fleet (fleet_test.go). TestPlansInAnyHistory checks that planning still converges.
+//   - a test on a fleet (fleet_test.go). TestPlansInAnyHistory checks that planning still converges; see world_test.go.
 //
 // A new operation needs what package topology lists, and its cases in explain_decision.go and explain_check.go. If it
-// stays pending, foresee.go and plan_world_test.go must carry it out, and so must reconciler_send.go and execute.go in
+// stays pending, foresee.go and world_copies_test.go must carry it out, and so must reconciler_send.go and execute.go in
 // package shardctrler.
 //
 // A new order needs its command line and its explanation in explain_decision.go. If it copies data, disks.go checks the room.
+// world_orders_test.go must draw each order and setting.
 package planner

@@ -15,13 +15,15 @@ type worldCopies struct {
 	moves    map[topology.OperationID]*copyProgress
 	// lastReplicaIDs has the highest replica ID that each group has used.
 	lastReplicaIDs map[raft.GroupID]raft.ReplicaID
+	// stepsMin is the fewest steps that a copy takes.
+	stepsMin int64
 	// replicasCopied and shardsMoved count the finished copies of data.
 	replicasCopied, shardsMoved int
 }
 
 func newWorldCopies() worldCopies {
 	return worldCopies{learners: make(map[raft.ReplicaKey]*copyProgress), moves: make(map[topology.OperationID]*copyProgress),
-		lastReplicaIDs: make(map[raft.GroupID]raft.ReplicaID)}
+		lastReplicaIDs: make(map[raft.GroupID]raft.ReplicaID), stepsMin: 1}
 }
 
 type copyProgress struct {
@@ -31,7 +33,7 @@ type copyProgress struct {
 }
 
 func (w *wideWorld) newCopy() *copyProgress {
-	return &copyProgress{steps: 1 + w.rng.Int64N(3), advancedAt: w.now}
+	return &copyProgress{steps: w.copies.stepsMin + w.rng.Int64N(3), advancedAt: w.now}
 }
 
 func (c *copyProgress) isComplete() bool { return c.done == c.steps }
@@ -110,7 +112,7 @@ func (w *wideWorld) addCopiesTo(o *topology.Observed) {
 
 // carryOut lets each copy take a step, and carries out most pending operations. It reports whether there was such work.
 func (w *wideWorld) carryOut() (isBusy bool) {
-	used := w.usedBytes()
+	used, groupBytes := w.usedBytes(), w.groupBytes()
 	isFull := func(m shardmap.Member) bool {
 		disk := w.hardware(m.Node).Disk
 		return int64(disk.Free)-used[m.Node] <= int64(disk.Reserve)
@@ -122,6 +124,7 @@ func (w *wideWorld) carryOut() (isBusy bool) {
 				canRun := w.leader(g.ID) != 0 && w.alive(m.Node) && (c.isComplete() || g.ID == raft.ConfigGroup || !isFull(m))
 				if c.advance(w.now, canRun, w.state.Holds.HasReplica(key)) {
 					isBusy = true
+					w.copiedBytes += groupBytes[g.ID] / c.steps
 					w.copies.replicasCopied += topology.Choose(c.isComplete() && g.ID != raft.ConfigGroup, 1, 0)
 				}
 			}
@@ -157,7 +160,9 @@ func (w *wideWorld) advanceMove(m topology.Move, isTargetFull bool) (isBusy bool
 		next, c.advancedAt = topology.MoveServed, w.now
 		w.copies.shardsMoved++
 	default:
-		isBusy = c.advance(w.now, !isTargetFull, isHeld)
+		if isBusy = c.advance(w.now, !isTargetFull, isHeld); isBusy {
+			w.copiedBytes += int64(len(w.members[m.To])) * w.shardBytes[m.Shard] / c.steps
+		}
 	}
 	if next != m.State {
 		w.mustApply(topology.ReportMove{Move: m.ID, State: next, Bytes: -1})
@@ -189,7 +194,7 @@ func (w *wideWorld) carryOutOne(o topology.Operation) bool {
 		}
 		return false
 	}
-	if w.rng.IntN(4) == 0 {
+	if _, isSettle := o.Body.(topology.Settle); !isSettle && w.rng.IntN(4) == 0 {
 		return true
 	}
 	switch b := o.Body.(type) {

@@ -202,7 +202,7 @@ func (w *wideWorld) couldSpreadFurther(g topology.Group) bool {
 		return false
 	}
 	return slices.ContainsFunc(w.freeNodes(g), func(id raft.NodeID) bool {
-		return inZone[w.node(id).Zone]+2 <= most && w.fillWith(id, w.sizeOf(g.ID)) < 0.8
+		return inZone[w.node(id).Zone]+2 <= most && w.fillWith(id, w.sizeOf(g.ID)) < 0.8 && !w.fullDisks(w.sizeOf(g.ID), id).isTrue
 	})
 }
 

@@ -304,12 +304,12 @@ const worldStepsMax = 1000
 
 // runWhileBusy takes steps until one has no effect, and reports whether any had.
 func (w *wideWorld) runWhileBusy() bool {
-	for steps := range worldStepsMax {
+	for steps := range worldStepsMax * w.copies.stepsMin {
 		if !w.step(worldStep) {
 			return steps > 0
 		}
 	}
-	w.fail("the cluster does not come to rest in %d steps", worldStepsMax)
+	w.fail("the cluster does not come to rest in %d steps", worldStepsMax*w.copies.stepsMin)
 	return false
 }
 
