@@ -169,6 +169,8 @@ type Controller struct {
 	oversight *flotillav1.Oversight
 	// progress is the last measured progress of copies.
 	progress publishedProgress
+	// idleGoals lets this node continue the watch for stalls if it becomes the leader of the config group.
+	idleGoals receivedGoals
 }
 
 // proposalsMax limits the pending proposals of this node. Further callers wait.

@@ -38,14 +38,16 @@ type publishedTurn struct {
 	observed  topology.Observed
 	reports   []*flotillav1.NodeReport
 	forecasts *forecaster
+	setbacks  planner.Setbacks
 	// outlook returns the outlook of the field state. It is computed once, and only on demand.
 	outlook func() planner.Outlook
 }
 
 func (l *reconcilerLoop) publishTurn(in TurnInput) {
 	observed := l.reconciler.observed
+	setbacks := planner.Setbacks{Refused: l.reconciler.refusals.groups(), Stalled: l.reconciler.stalls.isStalled}
 	l.c.lastTurn.Store(&publishedTurn{term: l.term, state: in.State, observed: observed, reports: in.Reports, forecasts: l.forecasts,
-		outlook: sync.OnceValue(func() planner.Outlook { return planner.LookAhead(in.State, observed) })})
+		setbacks: setbacks, outlook: sync.OnceValue(func() planner.Outlook { return setbacks.LookAhead(in.State, observed) })})
 }
 
 // ListCopies lists the copies that run or wait, and tells whether the planner has anything left to do.
@@ -72,7 +74,7 @@ func (server *CopiesServer) list(ctx context.Context, r *flotillav1.ListCopiesRe
 	if s == turn.state {
 		outlook = turn.outlook()
 	} else {
-		outlook = planner.LookAhead(s, turn.observed)
+		outlook = turn.setbacks.LookAhead(s, turn.observed)
 	}
 	if outlook.IsBalanced() && r.Confirm {
 		if outlook, s, err = server.confirm(ctx, s, turn); err != nil {
@@ -81,6 +83,7 @@ func (server *CopiesServer) list(ctx context.Context, r *flotillav1.ListCopiesRe
 	}
 	list := newCopyList(s, int(r.Limit))
 	list.addOutlook(outlook, reportedCopies(turn.reports))
+	list.addWaitsOfMoves(turn.reports)
 	list.addSlowed("slowed for clients", " (the setting copy-min-rate speeds them up)", nodesWhere(turn.reports, (*flotillav1.NodeReport).GetBackgroundSlowed))
 	list.addSlowed("limited by copy-rate", "", nodesWhere(turn.reports, (*flotillav1.NodeReport).GetRateLimited))
 	if r.Forecast && !outlook.IsBalanced() && len(s.Doubts) == 0 {
@@ -127,10 +130,12 @@ type copyList struct {
 	isQueued map[copyKey]bool
 	// unplaced counts for each group the waiting replicas that have no node yet.
 	unplaced map[raft.GroupID]int
+	// stalledMoves has the listed moves that have begun, but make no progress.
+	stalledMoves map[uint64]*flotillav1.QueuedCopy
 }
 
 func newCopyList(s *topology.State, limit int) *copyList {
-	return &copyList{state: s, names: topology.NamesIn(s), limit: limit,
+	return &copyList{state: s, names: topology.NamesIn(s), limit: limit, stalledMoves: make(map[uint64]*flotillav1.QueuedCopy),
 		perStage: make(map[flotillav1.QueuedCopy_Stage]int), isQueued: make(map[copyKey]bool), unplaced: make(map[raft.GroupID]int),
 		response: &flotillav1.ListCopiesResponse{Shards: new(flotillav1.CopyCounts), Replicas: new(flotillav1.CopyCounts),
 			ExpectedReplicas: make(map[uint64]uint64)}}
@@ -153,6 +158,17 @@ func (l *copyList) addOutlook(outlook planner.Outlook, snapshots map[raft.Replic
 		for _, c := range outlook.Copies {
 			if (c.Wait == planner.Runs) == isRunning {
 				l.addQueued(c, snapshots[raft.ReplicaKey{Group: c.Group, Replica: c.Replica}].received)
+			}
+		}
+	}
+}
+
+// addWaitsOfMoves says what the stalled moves wait for, as far as their groups know that.
+func (l *copyList) addWaitsOfMoves(reports []*flotillav1.NodeReport) {
+	for _, report := range reports {
+		for _, m := range report.GetMoves() {
+			if w := l.stalledMoves[m.GetId()]; w != nil && m.GetWaitingFor() != "" {
+				w.WaitingFor = m.GetWaitingFor()
 			}
 		}
 	}
@@ -191,6 +207,9 @@ func (l *copyList) addQueued(c planner.Copy, receivedBytes int64) {
 	case c.Kind == planner.ShardCopy:
 		w.Shard, w.FromGroup, w.Move = new(uint64(c.Shard)), uint64(c.From), uint64(c.Move)
 		l.isQueued[copyKey{shard: c.Shard}] = true
+		if c.Wait == planner.WaitsForProgress {
+			l.stalledMoves[w.Move] = w
+		}
 	case c.Node == 0:
 		l.unplaced[c.Group]++
 	default:

@@ -43,7 +43,9 @@ type Reconciler struct {
 	capacities capacities
 	steadiness nodeSetAge
 	// notes are the warnings and advice of the last plan.
-	notes planner.Notes
+	notes    planner.Notes
+	refusals refusedOperations
+	stalls   stallTracker
 	// observed is what the last turn has observed. It is not modified afterwards.
 	observed   topology.Observed
 	observedAt time.Time
@@ -56,6 +58,7 @@ type Reconciler struct {
 // NewReconciler returns a Reconciler that remembers nothing.
 func NewReconciler() *Reconciler {
 	return &Reconciler{
+		refusals:    make(refusedOperations),
 		attempts:    make(map[topology.OperationID]*sendState),
 		heardAt:     make(map[raft.NodeID]time.Time),
 		leaders:     make(map[raft.GroupID]observedLeader),
@@ -128,7 +131,7 @@ func (r *Reconciler) Turn(in TurnInput) TurnOutput {
 	r.holdTimer.expire(in, &out)
 	if len(out.Commands) == 0 {
 		var planned []topology.Operation
-		if planned, r.notes = planner.PlanWithNotes(in.State, observed); len(planned) > 0 {
+		if planned, r.notes = planner.PlanWithNotes(in.State, observed); r.refusals.admit(in.Now, planned) {
 			out.Commands = append(out.Commands, topology.CommitPlan(in.State, observed, planned))
 		}
 	}

@@ -104,6 +104,7 @@ func (l *reconcilerLoop) run(ctx context.Context) {
 		return
 	}
 	l.c.logger.Info("leading the config group", "term", l.term)
+	l.reconciler.stalls.resume(time.Now(), l.c.lastIdleGoals())
 	l.calls.Go(func() { l.forecasts.run(ctx) })
 	for ctx.Err() == nil {
 		changed, viewChanged, answered := l.machine.Changed(), l.c.News(), l.responded.Wait()
@@ -163,6 +164,7 @@ func (l *reconcilerLoop) reconcile(ctx context.Context, state *topology.State, c
 	}
 	out := l.reconciler.Turn(in)
 	l.state = state
+	l.reconciler.stalls.update(in, l.reconciler.observed, l.reconciler.refusals.groups())
 	l.publishTurn(in)
 	l.nextTurnAt = earliest(out.Next, now.Add(turnEvery+l.calmDelay(now, state)))
 	l.c.setWaits(l.reconciler.listWaits(state, now), l.reconciler.notes, l.reconciler.oversee(state, now))
@@ -240,18 +242,19 @@ func (l *reconcilerLoop) calmDelay(now time.Time, state *topology.State) time.Du
 func (l *reconcilerLoop) propose(ctx context.Context, commands []topology.Command) bool {
 	ctx, cancel := context.WithTimeout(ctx, proposeTimeout)
 	defer cancel()
-	errs := make([]error, len(commands))
+	answers, errs := make([]any, len(commands)), make([]error, len(commands))
 	var proposals sync.WaitGroup
 	for i, command := range commands {
-		proposals.Go(func() {
-			var answer any
-			answer, errs[i] = l.c.propose(ctx, command)
-			if committed, ok := answer.(topology.Committed); ok && errs[i] == nil {
-				errs[i] = errors.Join(committed.Refused...)
-			}
-		})
+		proposals.Go(func() { answers[i], errs[i] = l.c.propose(ctx, command) })
 	}
 	proposals.Wait()
+	for i, command := range commands {
+		plan, isPlan := command.(topology.Commit)
+		if committed, ok := answers[i].(topology.Committed); ok && isPlan && errs[i] == nil {
+			l.reconciler.refusals.record(time.Now(), plan.Operations, committed.Refused)
+			errs[i] = errors.Join(committed.Refused...)
+		}
+	}
 	err := errors.Join(errs...)
 	if err != nil {
 		l.c.logger.Info("config group refused commands; planning again", "error", err)
@@ -287,10 +290,16 @@ func (l *reconcilerLoop) askReports(ctx context.Context, now time.Time, state *t
 		return
 	}
 	l.isCollecting, l.askedAt = true, now
+	idleGoals := l.reconciler.stalls.toShare()
+	configGroup, _ := state.Group(raft.ConfigGroup)
 	l.calls.Go(func() {
 		m := l.machine.Map()
 		reports := l.c.collectEach(ctx, m, func(node raft.NodeID) *flotillav1.GetNodeReportRequest {
-			return &flotillav1.GetNodeReportRequest{CampaignsLast: new(planner.CampaignsLast(state, node))}
+			request := &flotillav1.GetNodeReportRequest{CampaignsLast: new(planner.CampaignsLast(state, node))}
+			if topology.HasMember(configGroup, node) {
+				request.IdleGoals = idleGoals
+			}
+			return request
 		})
 		l.c.setLastSeen(m, reports)
 		l.mu.Lock()

@@ -8,6 +8,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -22,9 +23,10 @@ const (
 	stuckConcernsMax = 20
 )
 
-// oversee returns the operations and moves that are stuck, the rights that are missing, and the nodes that are being drained.
+// oversee returns the operations, moves and goals that are stuck, the rights that are missing, and the nodes that are being drained.
 func (r *Reconciler) oversee(s *topology.State, now time.Time) *flotillav1.Oversight {
 	o := &flotillav1.Oversight{Concerns: slices.Concat(r.stuckOperations(s, now), r.stuckMoves(s, now)), ZonesArriving: s.ZonesArriving(now)}
+	o.Concerns = append(o.Concerns, r.stalledGoals(s, o.Concerns)...)
 	o.Concerns = append(o.Concerns, missingRightsConcerns(topology.MissingRightsOf(s))...)
 	for _, n := range s.Nodes {
 		if n.Drain && n.State != shardmap.NodeRemoved {
@@ -32,6 +34,15 @@ func (r *Reconciler) oversee(s *topology.State, now time.Time) *flotillav1.Overs
 		}
 	}
 	return o
+}
+
+// stalledGoals returns the warnings about refused operations and stalled goals. It omits the moves that have a warning already.
+func (r *Reconciler) stalledGoals(s *topology.State, known []*flotillav1.Concern) []*flotillav1.Concern {
+	stalls := topology.Without(r.stalls.stalls, func(stall planner.Stall) bool {
+		return stall.Move != 0 && slices.ContainsFunc(known, func(c *flotillav1.Concern) bool { return c.Move == uint64(stall.Move) })
+	})
+	names := topology.NamesIn(s)
+	return concern.Stalled.Warnings(slices.Concat(r.refusals.warnings(names), planner.StallWarnings(stalls, names))...)
 }
 
 func (r *Reconciler) stuckOperations(s *topology.State, now time.Time) (all []*flotillav1.Concern) {

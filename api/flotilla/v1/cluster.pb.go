@@ -2566,6 +2566,8 @@ type GetNodeReportRequest struct {
 	// campaigns_last tells the node whether it is slow or distant, and should let other nodes win elections. Only the
 	// leader of the config group sets it. Releases up to 0.6.0 ignore it.
 	CampaignsLast *bool `protobuf:"varint,16,opt,name=campaigns_last,json=campaignsLast,proto3,oneof" json:"campaigns_last,omitempty"`
+	// Only the leader of the config group sets idle_goals, for the members of that group. Releases up to 0.7.0 ignore it.
+	IdleGoals     *IdleGoals `protobuf:"bytes,17,opt,name=idle_goals,json=idleGoals,proto3" json:"idle_goals,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2654,6 +2656,13 @@ func (x *GetNodeReportRequest) GetCampaignsLast() bool {
 		return *x.CampaignsLast
 	}
 	return false
+}
+
+func (x *GetNodeReportRequest) GetIdleGoals() *IdleGoals {
+	if x != nil {
+		return x.IdleGoals
+	}
+	return nil
 }
 
 type NodeReport struct {
@@ -8052,7 +8061,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x05state\x18\x04 \x01(\tR\x05state\x12\x12\n" +
 	"\x04keys\x18\x05 \x01(\x03R\x04keys\x12\x14\n" +
 	"\x05bytes\x18\x06 \x01(\x03R\x05bytes\x12\x16\n" +
-	"\x06others\x18\a \x03(\x03R\x06others\"\xbd\x02\n" +
+	"\x06others\x18\a \x03(\x03R\x06others\"\xf4\x02\n" +
 	"\x14GetNodeReportRequest\x12\x16\n" +
 	"\x06shards\x18\x01 \x01(\bR\x06shards\x12\x19\n" +
 	"\bhot_keys\x18\x02 \x01(\bR\ahotKeys\x12\x1d\n" +
@@ -8062,7 +8071,9 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x04slow\x18\x05 \x01(\bR\x04slow\x12&\n" +
 	"\fgroups_after\x18\x06 \x01(\x04H\x00R\vgroupsAfter\x88\x01\x01\x12\x1b\n" +
 	"\tonly_keys\x18\x0f \x01(\bR\bonlyKeys\x12*\n" +
-	"\x0ecampaigns_last\x18\x10 \x01(\bH\x01R\rcampaignsLast\x88\x01\x01B\x0f\n" +
+	"\x0ecampaigns_last\x18\x10 \x01(\bH\x01R\rcampaignsLast\x88\x01\x01\x125\n" +
+	"\n" +
+	"idle_goals\x18\x11 \x01(\v2\x16.flotilla.v1.IdleGoalsR\tidleGoalsB\x0f\n" +
 	"\r_groups_afterB\x11\n" +
 	"\x0f_campaigns_last\"\xeb\x0f\n" +
 	"\n" +
@@ -8650,11 +8661,12 @@ var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(*Wait)(nil),                  // 92: flotilla.v1.Wait
 	(*Vitals)(nil),                // 93: flotilla.v1.Vitals
 	(*Closure)(nil),               // 94: flotilla.v1.Closure
-	(*NodeChecks)(nil),            // 95: flotilla.v1.NodeChecks
-	(*RecordedChecks)(nil),        // 96: flotilla.v1.RecordedChecks
-	(*Concern)(nil),               // 97: flotilla.v1.Concern
-	(*Links)(nil),                 // 98: flotilla.v1.Links
-	(*Oversight)(nil),             // 99: flotilla.v1.Oversight
+	(*IdleGoals)(nil),             // 95: flotilla.v1.IdleGoals
+	(*NodeChecks)(nil),            // 96: flotilla.v1.NodeChecks
+	(*RecordedChecks)(nil),        // 97: flotilla.v1.RecordedChecks
+	(*Concern)(nil),               // 98: flotilla.v1.Concern
+	(*Links)(nil),                 // 99: flotilla.v1.Links
+	(*Oversight)(nil),             // 100: flotilla.v1.Oversight
 }
 var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	9,   // 0: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
@@ -8690,108 +8702,109 @@ var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	25,  // 30: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
 	24,  // 31: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
 	23,  // 32: flotilla.v1.GroupSize.fullest_etcds:type_name -> flotilla.v1.EtcdSize
-	21,  // 33: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
-	26,  // 34: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
-	52,  // 35: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
-	36,  // 36: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
-	36,  // 37: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
-	78,  // 38: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
-	19,  // 39: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
-	33,  // 40: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
-	72,  // 41: flotilla.v1.NodeReport.maintenances:type_name -> flotilla.v1.Maintenances
-	34,  // 42: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
-	35,  // 43: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
-	32,  // 44: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
-	29,  // 45: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
-	30,  // 46: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
-	95,  // 47: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
-	96,  // 48: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
-	97,  // 49: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
-	93,  // 50: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
-	98,  // 51: flotilla.v1.NodeReport.links:type_name -> flotilla.v1.Links
-	99,  // 52: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
-	91,  // 53: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
-	92,  // 54: flotilla.v1.NodeReport.waits:type_name -> flotilla.v1.Wait
-	97,  // 55: flotilla.v1.NodeReport.planner_concerns:type_name -> flotilla.v1.Concern
-	92,  // 56: flotilla.v1.NodeReport.lost_shards:type_name -> flotilla.v1.Wait
-	31,  // 57: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
-	37,  // 58: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
-	38,  // 59: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
-	14,  // 60: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
-	74,  // 61: flotilla.v1.Config.pins:type_name -> flotilla.v1.Pins
-	43,  // 62: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
-	44,  // 63: flotilla.v1.Event.cleared:type_name -> flotilla.v1.ClearedRange
-	47,  // 64: flotilla.v1.RecordClearsRequest.clears:type_name -> flotilla.v1.ClearRecord
-	44,  // 65: flotilla.v1.ClearRecord.range:type_name -> flotilla.v1.ClearedRange
-	53,  // 66: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
-	54,  // 67: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
-	55,  // 68: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
-	51,  // 69: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
-	50,  // 70: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
-	49,  // 71: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
-	15,  // 72: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
-	52,  // 73: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
-	26,  // 74: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
-	65,  // 75: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
-	67,  // 76: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
-	59,  // 77: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
-	75,  // 78: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
-	69,  // 79: flotilla.v1.ChangeClusterRequest.move_shards:type_name -> flotilla.v1.MoveShards
-	70,  // 80: flotilla.v1.ChangeClusterRequest.drain_nodes:type_name -> flotilla.v1.DrainNodes
-	73,  // 81: flotilla.v1.ChangeClusterRequest.move_replica:type_name -> flotilla.v1.MoveReplica
-	71,  // 82: flotilla.v1.ChangeClusterRequest.maintain_node:type_name -> flotilla.v1.MaintainNode
-	79,  // 83: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
-	77,  // 84: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
-	76,  // 85: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
-	59,  // 86: flotilla.v1.MoveShards.shards:type_name -> flotilla.v1.MoveShardRequest
-	87,  // 87: flotilla.v1.Maintenances.until_ms:type_name -> flotilla.v1.Maintenances.UntilMsEntry
-	73,  // 88: flotilla.v1.Pins.moving:type_name -> flotilla.v1.MoveReplica
-	73,  // 89: flotilla.v1.Pins.placed:type_name -> flotilla.v1.MoveReplica
-	78,  // 90: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
-	81,  // 91: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
-	82,  // 92: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
-	83,  // 93: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
-	80,  // 94: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
-	86,  // 95: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
-	43,  // 96: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
-	85,  // 97: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
-	1,   // 98: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
-	5,   // 99: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
-	7,   // 100: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
-	8,   // 101: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
-	17,  // 102: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
-	27,  // 103: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
-	39,  // 104: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
-	41,  // 105: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
-	48,  // 106: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
-	57,  // 107: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
-	59,  // 108: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
-	61,  // 109: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
-	63,  // 110: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
-	66,  // 111: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
-	84,  // 112: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
-	45,  // 113: flotilla.v1.Clears.RecordClears:input_type -> flotilla.v1.RecordClearsRequest
-	2,   // 114: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
-	6,   // 115: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
-	9,   // 116: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
-	9,   // 117: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
-	18,  // 118: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
-	28,  // 119: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
-	40,  // 120: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
-	42,  // 121: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
-	56,  // 122: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
-	58,  // 123: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
-	60,  // 124: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
-	62,  // 125: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
-	64,  // 126: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
-	68,  // 127: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
-	85,  // 128: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
-	46,  // 129: flotilla.v1.Clears.RecordClears:output_type -> flotilla.v1.RecordClearsResponse
-	114, // [114:130] is the sub-list for method output_type
-	98,  // [98:114] is the sub-list for method input_type
-	98,  // [98:98] is the sub-list for extension type_name
-	98,  // [98:98] is the sub-list for extension extendee
-	0,   // [0:98] is the sub-list for field type_name
+	95,  // 33: flotilla.v1.GetNodeReportRequest.idle_goals:type_name -> flotilla.v1.IdleGoals
+	21,  // 34: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
+	26,  // 35: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
+	52,  // 36: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
+	36,  // 37: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
+	36,  // 38: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
+	78,  // 39: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
+	19,  // 40: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
+	33,  // 41: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
+	72,  // 42: flotilla.v1.NodeReport.maintenances:type_name -> flotilla.v1.Maintenances
+	34,  // 43: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
+	35,  // 44: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
+	32,  // 45: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
+	29,  // 46: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
+	30,  // 47: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
+	96,  // 48: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
+	97,  // 49: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
+	98,  // 50: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
+	93,  // 51: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
+	99,  // 52: flotilla.v1.NodeReport.links:type_name -> flotilla.v1.Links
+	100, // 53: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
+	91,  // 54: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
+	92,  // 55: flotilla.v1.NodeReport.waits:type_name -> flotilla.v1.Wait
+	98,  // 56: flotilla.v1.NodeReport.planner_concerns:type_name -> flotilla.v1.Concern
+	92,  // 57: flotilla.v1.NodeReport.lost_shards:type_name -> flotilla.v1.Wait
+	31,  // 58: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
+	37,  // 59: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
+	38,  // 60: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
+	14,  // 61: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
+	74,  // 62: flotilla.v1.Config.pins:type_name -> flotilla.v1.Pins
+	43,  // 63: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
+	44,  // 64: flotilla.v1.Event.cleared:type_name -> flotilla.v1.ClearedRange
+	47,  // 65: flotilla.v1.RecordClearsRequest.clears:type_name -> flotilla.v1.ClearRecord
+	44,  // 66: flotilla.v1.ClearRecord.range:type_name -> flotilla.v1.ClearedRange
+	53,  // 67: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
+	54,  // 68: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
+	55,  // 69: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
+	51,  // 70: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
+	50,  // 71: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
+	49,  // 72: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
+	15,  // 73: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
+	52,  // 74: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
+	26,  // 75: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
+	65,  // 76: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
+	67,  // 77: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
+	59,  // 78: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
+	75,  // 79: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
+	69,  // 80: flotilla.v1.ChangeClusterRequest.move_shards:type_name -> flotilla.v1.MoveShards
+	70,  // 81: flotilla.v1.ChangeClusterRequest.drain_nodes:type_name -> flotilla.v1.DrainNodes
+	73,  // 82: flotilla.v1.ChangeClusterRequest.move_replica:type_name -> flotilla.v1.MoveReplica
+	71,  // 83: flotilla.v1.ChangeClusterRequest.maintain_node:type_name -> flotilla.v1.MaintainNode
+	79,  // 84: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
+	77,  // 85: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
+	76,  // 86: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
+	59,  // 87: flotilla.v1.MoveShards.shards:type_name -> flotilla.v1.MoveShardRequest
+	87,  // 88: flotilla.v1.Maintenances.until_ms:type_name -> flotilla.v1.Maintenances.UntilMsEntry
+	73,  // 89: flotilla.v1.Pins.moving:type_name -> flotilla.v1.MoveReplica
+	73,  // 90: flotilla.v1.Pins.placed:type_name -> flotilla.v1.MoveReplica
+	78,  // 91: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
+	81,  // 92: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
+	82,  // 93: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
+	83,  // 94: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
+	80,  // 95: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
+	86,  // 96: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
+	43,  // 97: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
+	85,  // 98: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
+	1,   // 99: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
+	5,   // 100: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
+	7,   // 101: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
+	8,   // 102: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
+	17,  // 103: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
+	27,  // 104: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
+	39,  // 105: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
+	41,  // 106: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
+	48,  // 107: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
+	57,  // 108: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
+	59,  // 109: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
+	61,  // 110: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
+	63,  // 111: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
+	66,  // 112: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
+	84,  // 113: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
+	45,  // 114: flotilla.v1.Clears.RecordClears:input_type -> flotilla.v1.RecordClearsRequest
+	2,   // 115: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
+	6,   // 116: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
+	9,   // 117: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
+	9,   // 118: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
+	18,  // 119: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
+	28,  // 120: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
+	40,  // 121: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
+	42,  // 122: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
+	56,  // 123: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
+	58,  // 124: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
+	60,  // 125: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
+	62,  // 126: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
+	64,  // 127: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
+	68,  // 128: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
+	85,  // 129: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
+	46,  // 130: flotilla.v1.Clears.RecordClears:output_type -> flotilla.v1.RecordClearsResponse
+	115, // [115:131] is the sub-list for method output_type
+	99,  // [99:115] is the sub-list for method input_type
+	99,  // [99:99] is the sub-list for extension type_name
+	99,  // [99:99] is the sub-list for extension extendee
+	0,   // [0:99] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_cluster_proto_init() }

@@ -1015,6 +1015,52 @@ func (x *Oversight) GetZonesArriving() bool {
 	return false
 }
 
+// IdleGoals is what the leader of the config group knows about unfinished work. The next leader continues from it, so that
+// elections do not hide a stall. Only nodes use it.
+type IdleGoals struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Goals         []*IdleGoals_Goal      `protobuf:"bytes,1,rep,name=goals,proto3" json:"goals,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IdleGoals) Reset() {
+	*x = IdleGoals{}
+	mi := &file_flotilla_v1_health_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IdleGoals) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IdleGoals) ProtoMessage() {}
+
+func (x *IdleGoals) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_health_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IdleGoals.ProtoReflect.Descriptor instead.
+func (*IdleGoals) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *IdleGoals) GetGoals() []*IdleGoals_Goal {
+	if x != nil {
+		return x.Goals
+	}
+	return nil
+}
+
 // HealthFacts are the parts of a status that exist only to judge its health.
 type HealthFacts struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1031,7 +1077,7 @@ type HealthFacts struct {
 
 func (x *HealthFacts) Reset() {
 	*x = HealthFacts{}
-	mi := &file_flotilla_v1_health_proto_msgTypes[9]
+	mi := &file_flotilla_v1_health_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1043,7 +1089,7 @@ func (x *HealthFacts) String() string {
 func (*HealthFacts) ProtoMessage() {}
 
 func (x *HealthFacts) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_health_proto_msgTypes[9]
+	mi := &file_flotilla_v1_health_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1056,7 +1102,7 @@ func (x *HealthFacts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthFacts.ProtoReflect.Descriptor instead.
 func (*HealthFacts) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{9}
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *HealthFacts) GetNowMs() int64 {
@@ -1085,6 +1131,197 @@ func (x *HealthFacts) GetZonesArriving() bool {
 		return x.ZonesArriving
 	}
 	return false
+}
+
+type IdleGoals_Goal struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// kind and id identify the goal. The id is that of a shard or a group.
+	Kind uint32 `protobuf:"varint,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Id   uint64 `protobuf:"varint,2,opt,name=id,proto3" json:"id,omitempty"`
+	// idle_ms is the time since the last progress, and busy_ms is how long the present step had made progress until then.
+	IdleMs int64 `protobuf:"varint,3,opt,name=idle_ms,json=idleMs,proto3" json:"idle_ms,omitempty"`
+	BusyMs int64 `protobuf:"varint,4,opt,name=busy_ms,json=busyMs,proto3" json:"busy_ms,omitempty"`
+	// distance counts the steps that are left, and closest is its lowest value. position changes with each step.
+	Distance uint64 `protobuf:"varint,5,opt,name=distance,proto3" json:"distance,omitempty"`
+	Closest  uint64 `protobuf:"varint,6,opt,name=closest,proto3" json:"closest,omitempty"`
+	Position uint64 `protobuf:"varint,7,opt,name=position,proto3" json:"position,omitempty"`
+	// restarts counts the copies that have started over since the last step.
+	Restarts      int32             `protobuf:"varint,8,opt,name=restarts,proto3" json:"restarts,omitempty"`
+	Copies        []*IdleGoals_Copy `protobuf:"bytes,9,rep,name=copies,proto3" json:"copies,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IdleGoals_Goal) Reset() {
+	*x = IdleGoals_Goal{}
+	mi := &file_flotilla_v1_health_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IdleGoals_Goal) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IdleGoals_Goal) ProtoMessage() {}
+
+func (x *IdleGoals_Goal) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_health_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IdleGoals_Goal.ProtoReflect.Descriptor instead.
+func (*IdleGoals_Goal) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{9, 0}
+}
+
+func (x *IdleGoals_Goal) GetKind() uint32 {
+	if x != nil {
+		return x.Kind
+	}
+	return 0
+}
+
+func (x *IdleGoals_Goal) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *IdleGoals_Goal) GetIdleMs() int64 {
+	if x != nil {
+		return x.IdleMs
+	}
+	return 0
+}
+
+func (x *IdleGoals_Goal) GetBusyMs() int64 {
+	if x != nil {
+		return x.BusyMs
+	}
+	return 0
+}
+
+func (x *IdleGoals_Goal) GetDistance() uint64 {
+	if x != nil {
+		return x.Distance
+	}
+	return 0
+}
+
+func (x *IdleGoals_Goal) GetClosest() uint64 {
+	if x != nil {
+		return x.Closest
+	}
+	return 0
+}
+
+func (x *IdleGoals_Goal) GetPosition() uint64 {
+	if x != nil {
+		return x.Position
+	}
+	return 0
+}
+
+func (x *IdleGoals_Goal) GetRestarts() int32 {
+	if x != nil {
+		return x.Restarts
+	}
+	return 0
+}
+
+func (x *IdleGoals_Goal) GetCopies() []*IdleGoals_Copy {
+	if x != nil {
+		return x.Copies
+	}
+	return nil
+}
+
+type IdleGoals_Copy struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// target is a node or a group, and attempt is the latest replica or move.
+	Target  uint64 `protobuf:"varint,1,opt,name=target,proto3" json:"target,omitempty"`
+	Attempt uint64 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	// bytes is what the attempt has delivered, and furthest_bytes is what it must exceed to make progress.
+	Bytes         int64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	FurthestBytes int64 `protobuf:"varint,4,opt,name=furthest_bytes,json=furthestBytes,proto3" json:"furthest_bytes,omitempty"`
+	// lag is the lowest lag of a learner, or -1.
+	Lag           int64 `protobuf:"zigzag64,5,opt,name=lag,proto3" json:"lag,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IdleGoals_Copy) Reset() {
+	*x = IdleGoals_Copy{}
+	mi := &file_flotilla_v1_health_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IdleGoals_Copy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IdleGoals_Copy) ProtoMessage() {}
+
+func (x *IdleGoals_Copy) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_health_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IdleGoals_Copy.ProtoReflect.Descriptor instead.
+func (*IdleGoals_Copy) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{9, 1}
+}
+
+func (x *IdleGoals_Copy) GetTarget() uint64 {
+	if x != nil {
+		return x.Target
+	}
+	return 0
+}
+
+func (x *IdleGoals_Copy) GetAttempt() uint64 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *IdleGoals_Copy) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *IdleGoals_Copy) GetFurthestBytes() int64 {
+	if x != nil {
+		return x.FurthestBytes
+	}
+	return 0
+}
+
+func (x *IdleGoals_Copy) GetLag() int64 {
+	if x != nil {
+		return x.Lag
+	}
+	return 0
 }
 
 var File_flotilla_v1_health_proto protoreflect.FileDescriptor
@@ -1191,7 +1428,25 @@ const file_flotilla_v1_health_proto_rawDesc = "" +
 	"\tOversight\x120\n" +
 	"\bconcerns\x18\x01 \x03(\v2\x14.flotilla.v1.ConcernR\bconcerns\x12#\n" +
 	"\rdrained_nodes\x18\x02 \x03(\x04R\fdrainedNodes\x12%\n" +
-	"\x0ezones_arriving\x18\x03 \x01(\bR\rzonesArriving\"\xa2\x01\n" +
+	"\x0ezones_arriving\x18\x03 \x01(\bR\rzonesArriving\"\xca\x03\n" +
+	"\tIdleGoals\x121\n" +
+	"\x05goals\x18\x01 \x03(\v2\x1b.flotilla.v1.IdleGoals.GoalR\x05goals\x1a\xff\x01\n" +
+	"\x04Goal\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\rR\x04kind\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x17\n" +
+	"\aidle_ms\x18\x03 \x01(\x03R\x06idleMs\x12\x17\n" +
+	"\abusy_ms\x18\x04 \x01(\x03R\x06busyMs\x12\x1a\n" +
+	"\bdistance\x18\x05 \x01(\x04R\bdistance\x12\x18\n" +
+	"\aclosest\x18\x06 \x01(\x04R\aclosest\x12\x1a\n" +
+	"\bposition\x18\a \x01(\x04R\bposition\x12\x1a\n" +
+	"\brestarts\x18\b \x01(\x05R\brestarts\x123\n" +
+	"\x06copies\x18\t \x03(\v2\x1b.flotilla.v1.IdleGoals.CopyR\x06copies\x1a\x87\x01\n" +
+	"\x04Copy\x12\x16\n" +
+	"\x06target\x18\x01 \x01(\x04R\x06target\x12\x18\n" +
+	"\aattempt\x18\x02 \x01(\x04R\aattempt\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\x12%\n" +
+	"\x0efurthest_bytes\x18\x04 \x01(\x03R\rfurthestBytes\x12\x10\n" +
+	"\x03lag\x18\x05 \x01(\x12R\x03lag\"\xa2\x01\n" +
 	"\vHealthFacts\x12\x15\n" +
 	"\x06now_ms\x18\x01 \x01(\x03R\x05nowMs\x120\n" +
 	"\bconcerns\x18\x02 \x03(\v2\x14.flotilla.v1.ConcernR\bconcerns\x12#\n" +
@@ -1211,7 +1466,7 @@ func file_flotilla_v1_health_proto_rawDescGZIP() []byte {
 }
 
 var file_flotilla_v1_health_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_flotilla_v1_health_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_flotilla_v1_health_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_flotilla_v1_health_proto_goTypes = []any{
 	(Wait_Kind)(0),             // 0: flotilla.v1.Wait.Kind
 	(CopyProgress_Activity)(0), // 1: flotilla.v1.CopyProgress.Activity
@@ -1224,23 +1479,28 @@ var file_flotilla_v1_health_proto_goTypes = []any{
 	(*RecentCounts)(nil),       // 8: flotilla.v1.RecentCounts
 	(*CopyProgress)(nil),       // 9: flotilla.v1.CopyProgress
 	(*Oversight)(nil),          // 10: flotilla.v1.Oversight
-	(*HealthFacts)(nil),        // 11: flotilla.v1.HealthFacts
-	nil,                        // 12: flotilla.v1.Vitals.ArchivesOverdueMsEntry
+	(*IdleGoals)(nil),          // 11: flotilla.v1.IdleGoals
+	(*HealthFacts)(nil),        // 12: flotilla.v1.HealthFacts
+	nil,                        // 13: flotilla.v1.Vitals.ArchivesOverdueMsEntry
+	(*IdleGoals_Goal)(nil),     // 14: flotilla.v1.IdleGoals.Goal
+	(*IdleGoals_Copy)(nil),     // 15: flotilla.v1.IdleGoals.Copy
 }
 var file_flotilla_v1_health_proto_depIdxs = []int32{
 	0,  // 0: flotilla.v1.Wait.kind:type_name -> flotilla.v1.Wait.Kind
-	12, // 1: flotilla.v1.Vitals.archives_overdue_ms:type_name -> flotilla.v1.Vitals.ArchivesOverdueMsEntry
+	13, // 1: flotilla.v1.Vitals.archives_overdue_ms:type_name -> flotilla.v1.Vitals.ArchivesOverdueMsEntry
 	8,  // 2: flotilla.v1.Vitals.recent:type_name -> flotilla.v1.RecentCounts
 	7,  // 3: flotilla.v1.Vitals.store:type_name -> flotilla.v1.StoreVitals
 	6,  // 4: flotilla.v1.Links.round_trips:type_name -> flotilla.v1.RoundTrip
 	1,  // 5: flotilla.v1.CopyProgress.activity:type_name -> flotilla.v1.CopyProgress.Activity
 	2,  // 6: flotilla.v1.Oversight.concerns:type_name -> flotilla.v1.Concern
-	2,  // 7: flotilla.v1.HealthFacts.concerns:type_name -> flotilla.v1.Concern
-	8,  // [8:8] is the sub-list for method output_type
-	8,  // [8:8] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	14, // 7: flotilla.v1.IdleGoals.goals:type_name -> flotilla.v1.IdleGoals.Goal
+	2,  // 8: flotilla.v1.HealthFacts.concerns:type_name -> flotilla.v1.Concern
+	15, // 9: flotilla.v1.IdleGoals.Goal.copies:type_name -> flotilla.v1.IdleGoals.Copy
+	10, // [10:10] is the sub-list for method output_type
+	10, // [10:10] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_health_proto_init() }
@@ -1254,7 +1514,7 @@ func file_flotilla_v1_health_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_health_proto_rawDesc), len(file_flotilla_v1_health_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   11,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

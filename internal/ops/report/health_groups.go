@@ -151,9 +151,12 @@ func (j *judge) checkTransactions() {
 	}
 }
 
-// checkStalledCopies warns if replicas are being copied, but make no progress. It ignores moves of shards, because the
-// leader of the config group reports stalled moves itself.
+// checkStalledCopies warns if replicas are being copied, but make no progress. Leaders of the config group report stalls
+// themselves, but up to release 0.7.0 only those of moves and operations.
 func (j *judge) checkStalledCopies() {
+	if slices.ContainsFunc(j.concerns, func(c Concern) bool { return c.Kind == concern.Stalled && c.Move == 0 }) {
+		return
+	}
 	p := j.status.GetProgress()
 	if idle := milliseconds(p.GetIdleMs()); p.GetReplicasLeft() > 0 && idle >= stalledAfter {
 		j.add(Warning, concern.Stalled, "the copies of %s have made no progress for %s",

@@ -231,6 +231,7 @@ func TestRequiredRightsDependOnTheRequest(t *testing.T) {
 	}{
 		{"admin", v1.Cluster_WatchMap_FullMethodName, &v1.WatchMapRequest{}, &v1.WatchMapRequest{Users: true}},
 		{"admin", v1.Cluster_GetNodeReport_FullMethodName, &v1.GetNodeReportRequest{}, &v1.GetNodeReportRequest{CampaignsLast: new(false)}},
+		{"admin", v1.Cluster_GetNodeReport_FullMethodName, &v1.GetNodeReportRequest{}, &v1.GetNodeReportRequest{IdleGoals: new(v1.IdleGoals)}},
 		{"operator", v1.Cluster_Execute_FullMethodName, &v1.ExecuteRequest{}, &v1.ExecuteRequest{OperationId: 1}},
 		{"viewer", v1.Cluster_ChangeCluster_FullMethodName, &v1.ChangeClusterRequest{DryRun: true}, &v1.ChangeClusterRequest{}},
 		{"viewer", v1.Upgrades_Upgrade_FullMethodName, &v1.UpgradeRequest{}, &v1.UpgradeRequest{Finish: true}},

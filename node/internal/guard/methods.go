@@ -133,7 +133,7 @@ func needOf(method string, request any) permission {
 			return needNode
 		}
 	case *v1.GetNodeReportRequest:
-		if r.CampaignsLast != nil {
+		if r.CampaignsLast != nil || r.IdleGoals != nil {
 			return needNode
 		}
 	case *v1.ExecuteRequest:

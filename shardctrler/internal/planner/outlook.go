@@ -59,7 +59,29 @@ func (o Outlook) Has(kind ObstacleKind) bool {
 }
 
 // LookAhead returns the outlook of a cluster. It makes a few plans, but only if no work is under way.
-func LookAhead(s *topology.State, o topology.Observed) Outlook {
+func LookAhead(s *topology.State, o topology.Observed) Outlook { return Setbacks{}.LookAhead(s, o) }
+
+// Setbacks is what has gone wrong with earlier plans. The queue does not know it, and takes these copies for running.
+type Setbacks struct {
+	// Refused has the groups whose operations the log refuses.
+	Refused map[raft.GroupID]bool
+	Stalled map[GoalKey]bool
+}
+
+// waitOf returns the true reason why a copy waits, or Runs.
+func (b Setbacks) waitOf(c Copy) Wait {
+	isRefused := c.Kind == ReplicaCopy && b.Refused[c.Group] && (!c.Started || c.Ending)
+	switch {
+	case c.Wait != Runs, !isRefused && !b.Stalled[GoalOf(c)]:
+		return c.Wait
+	case c.Started:
+		return WaitsForProgress
+	}
+	return WaitsForPlanner
+}
+
+// LookAhead is like the function LookAhead, but a copy with a setback waits.
+func (b Setbacks) LookAhead(s *topology.State, o topology.Observed) Outlook {
 	if !s.Initialised() || len(s.Configs) == 0 {
 		return Outlook{Obstacles: []Obstacle{{ObstacleBlocked, "no-groups", "the cluster has no groups yet: they are created when enough nodes are up"}}}
 	}
@@ -68,6 +90,9 @@ func LookAhead(s *topology.State, o topology.Observed) Outlook {
 	// Without the operation BeginMoves, there is no queue.
 	if !s.Has(protocol.Level6) {
 		l.Copies = l.copiesBelowLevel6()
+	}
+	for i, c := range l.Copies {
+		l.Copies[i].Wait = b.waitOf(c)
 	}
 	l.checkNodes()
 	l.checkCopies()
@@ -204,7 +229,7 @@ func (l *lookout) checkCopies() {
 			l.Obstacles = append(l.Obstacles, pauseObstacle(holds.Pause))
 		case WaitsForCancellation:
 			l.Obstacles = append(l.Obstacles, cancellationObstacle(holds.Cancellation))
-		case WaitsForChange, WaitsForRegrouping:
+		case WaitsForChange, WaitsForRegrouping, WaitsForProgress:
 			l.addWaiting(ObstacleBusy, c, counts[c.Wait])
 		default:
 			l.addWaiting(ObstacleBlocked, c, counts[c.Wait])

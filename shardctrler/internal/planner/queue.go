@@ -143,6 +143,13 @@ const (
 	WaitsForStalledMove
 	// WaitsForUpgrade means that WaitGroup has as many voters as the feature level allows members.
 	WaitsForUpgrade
+
+	// Only an Outlook has the following reasons; see Setbacks.
+
+	// WaitsForPlanner means that the copy should begin, but does not.
+	WaitsForPlanner
+	// WaitsForProgress means that the copy has begun, but has stalled.
+	WaitsForProgress
 )
 
 // IsByOperator reports whether a pause or a cancellation is the reason.
@@ -194,6 +201,10 @@ func WaitOf(c Copy) phrase.Text {
 		return phrase.New("another move of group %d, which makes no progress", c.WaitGroup)
 	case WaitsForUpgrade:
 		return phrase.New("feature level 8, which lets group %d have a tenth member", c.WaitGroup)
+	case WaitsForPlanner:
+		return phrase.New("the planner, which fails to start it (see `flotilla status`)")
+	case WaitsForProgress:
+		return phrase.New("the end of a stall (see `flotilla status`)")
 	}
 	return phrase.New("")
 }

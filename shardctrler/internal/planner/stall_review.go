@@ -123,8 +123,8 @@ func (r *stallReview) causeOf(goal Goal, restarts int) phrase.Text {
 	waiting := slices.IndexFunc(copies, func(c Copy) bool { return c.Wait != Runs })
 	_, hasLeader := r.view.observedGroup(goal.Group)
 	pending, isPending := r.State.PendingFor(goal.Group)
-	switch refusal := r.Refusals[goal.Group]; {
-	case refusal != "" && goal.Kind != GoalShard:
+	switch {
+	case r.Refused[goal.Group] && goal.Kind != GoalShard:
 		return phrase.New("the config group refuses the planner's operation")
 	case r.view.lacksIntact(goal.Group):
 		return phrase.New("no replica is known to be whole")
@@ -133,7 +133,8 @@ func (r *stallReview) causeOf(goal Goal, restarts int) phrase.Text {
 	case waiting >= 0:
 		return phrase.New("it waits for %s", WaitOf(copies[waiting]))
 	case slices.ContainsFunc(goal.Lost, r.view.keepsReplicas) && r.view.tooManyDown:
-		return phrase.New("the planner holds repairs back, because more than a third of the nodes are down")
+		return phrase.New("more than a third of the nodes are down, so it begins only when they have been down for %v",
+			topology.OutageWait(r.State.Policy))
 	case slices.ContainsFunc(goal.Lost, r.view.keepsReplicas):
 		return phrase.New("the planner counts replace-after from the last election in the config group")
 	case !hasLeader:

@@ -48,8 +48,8 @@ type StallInput struct {
 	Snapshots map[raft.ReplicaKey]SnapshotProgress
 	// Working has the moves that compare or catch up, which no count of bytes shows.
 	Working map[topology.OperationID]bool
-	// Refusals has the errors with which the log refuses the planner's operations on groups.
-	Refusals map[raft.GroupID]string
+	// Refused has the groups whose operations the log refuses.
+	Refused map[raft.GroupID]bool
 }
 
 // SnapshotProgress is how far a snapshot has come.
