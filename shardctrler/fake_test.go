@@ -54,6 +54,8 @@ type fakeCluster struct {
 	nodes map[string]*fakeNode
 	// stallMoves makes all moves stop progressing.
 	stallMoves bool
+	// spoil, if set, replaces each proposal to the config group.
+	spoil func(command []byte) []byte
 	// refuseCopies makes the targets of moves refuse their copies.
 	refuseCopies bool
 	closed       bool
@@ -454,6 +456,9 @@ func (n *fakeNode) Propose(_ context.Context, command []byte) (any, error) {
 		f.mu.Unlock()
 		f.kill(n)
 		return nil, errCrashed
+	}
+	if f.spoil != nil {
+		command = f.spoil(command)
 	}
 	f.log = append(f.log, command)
 	results := make([]any, 1)

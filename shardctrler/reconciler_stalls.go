@@ -98,7 +98,7 @@ func encodeIdleGoals(histories []planner.GoalHistory) *flotillav1.IdleGoals {
 	all := new(flotillav1.IdleGoals)
 	for _, h := range histories {
 		g := &flotillav1.IdleGoals_Goal{Kind: uint32(h.Kind), Id: h.ID, IdleMs: h.Idle.Milliseconds(), BusyMs: h.Busy.Milliseconds(),
-			Closest: h.Closest, Distance: h.Distance, Position: h.Position, Restarts: int32(min(h.Restarts, math.MaxInt16))}
+			AssumedMs: h.Assumed.Milliseconds(), Closest: h.Closest, Distance: h.Distance, Position: h.Position, Restarts: int32(min(h.Restarts, math.MaxInt16))}
 		for _, c := range h.Copies {
 			g.Copies = append(g.Copies, &flotillav1.IdleGoals_Copy{Target: c.Target, Attempt: c.Attempt, Bytes: c.Bytes,
 				FurthestBytes: c.FurthestBytes, Lag: c.Lag})
@@ -112,7 +112,7 @@ func decodeIdleGoals(all *flotillav1.IdleGoals) (histories []planner.GoalHistory
 	for _, g := range all.GetGoals()[:min(len(all.GetGoals()), planner.IdleGoalsMax)] {
 		h := planner.GoalHistory{GoalKey: planner.GoalKey{Kind: planner.GoalKind(g.Kind), ID: g.Id},
 			Idle: time.Duration(g.IdleMs) * time.Millisecond, Busy: time.Duration(g.BusyMs) * time.Millisecond,
-			Closest: g.Closest, Distance: g.Distance, Position: g.Position, Restarts: int(g.Restarts)}
+			Assumed: time.Duration(g.AssumedMs) * time.Millisecond, Closest: g.Closest, Distance: g.Distance, Position: g.Position, Restarts: int(g.Restarts)}
 		for _, c := range g.Copies {
 			h.Copies = append(h.Copies, planner.CopyHistory{Target: c.Target, Attempt: c.Attempt, Bytes: c.Bytes,
 				FurthestBytes: c.FurthestBytes, Lag: c.Lag})

@@ -264,11 +264,12 @@ groups:
           summary: '{{ $value }} node(s) of {{ $labels.job }} refuse connections, because they have too many.'
           runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-node-refuses-connections
       - alert: FlotillaStalled
-        expr: max by (job) (flotilla_concerns{kind="Stalled"}) > 0
+        # The range bridges elections in the config group, during which no node has the metric.
+        expr: max by (job) (max_over_time(flotilla_concerns{kind="Stalled"}[1m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'A move or a copy in {{ $labels.job }} makes no progress.'
+          summary: 'An order, a repair or a move in {{ $labels.job }} makes no progress.'
           runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#data-does-not-move
       - alert: FlotillaMoveFailed
         expr: max by (job) (flotilla_concerns{kind="MoveFailed"}) > 0

@@ -84,6 +84,15 @@ var cases = []struct {
 	}, evalTime: "90s", want: []alert{
 		{"FlotillaNodeSlow", "job: a, node: 2", "Node 2 of a is slow, so other nodes lead its groups."},
 	}},
+	{series: []string{ // in job a, the config group keeps changing its leader; in job b, the stall soon ends
+		`flotilla_groups{job="a"} 5x100`,
+		`flotilla_concerns{job="a",instance="n1",kind="Stalled"} 1x20 stale _x30 1x20 stale`,
+		`flotilla_concerns{job="a",instance="n2",kind="Stalled"} _x25 0 1x20 stale _x28 1x20`,
+		`flotilla_groups{job="b"} 5x100`,
+		`flotilla_concerns{job="b",instance="n1",kind="Stalled"} 1x30 0x70`,
+	}, evalTime: "7m", want: []alert{
+		{"FlotillaStalled", "job: a", "An order, a repair or a move in a makes no progress."},
+	}},
 	{series: []string{`up{job="flotilla"} 0x60`}, evalTime: "3m", want: []alert{
 		{"FlotillaSilent", "", "Prometheus gets no metrics from any node of Flotilla. The cluster may be down."},
 	}},

@@ -1146,8 +1146,10 @@ type IdleGoals_Goal struct {
 	Closest  uint64 `protobuf:"varint,6,opt,name=closest,proto3" json:"closest,omitempty"`
 	Position uint64 `protobuf:"varint,7,opt,name=position,proto3" json:"position,omitempty"`
 	// restarts counts the copies that have started over since the last step.
-	Restarts      int32             `protobuf:"varint,8,opt,name=restarts,proto3" json:"restarts,omitempty"`
-	Copies        []*IdleGoals_Copy `protobuf:"bytes,9,rep,name=copies,proto3" json:"copies,omitempty"`
+	Restarts int32             `protobuf:"varint,8,opt,name=restarts,proto3" json:"restarts,omitempty"`
+	Copies   []*IdleGoals_Copy `protobuf:"bytes,9,rep,name=copies,proto3" json:"copies,omitempty"`
+	// assumed_ms is how long progress has been assumed since it was last seen.
+	AssumedMs     int64 `protobuf:"varint,10,opt,name=assumed_ms,json=assumedMs,proto3" json:"assumed_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1243,6 +1245,13 @@ func (x *IdleGoals_Goal) GetCopies() []*IdleGoals_Copy {
 		return x.Copies
 	}
 	return nil
+}
+
+func (x *IdleGoals_Goal) GetAssumedMs() int64 {
+	if x != nil {
+		return x.AssumedMs
+	}
+	return 0
 }
 
 type IdleGoals_Copy struct {
@@ -1428,9 +1437,9 @@ const file_flotilla_v1_health_proto_rawDesc = "" +
 	"\tOversight\x120\n" +
 	"\bconcerns\x18\x01 \x03(\v2\x14.flotilla.v1.ConcernR\bconcerns\x12#\n" +
 	"\rdrained_nodes\x18\x02 \x03(\x04R\fdrainedNodes\x12%\n" +
-	"\x0ezones_arriving\x18\x03 \x01(\bR\rzonesArriving\"\xca\x03\n" +
+	"\x0ezones_arriving\x18\x03 \x01(\bR\rzonesArriving\"\xe9\x03\n" +
 	"\tIdleGoals\x121\n" +
-	"\x05goals\x18\x01 \x03(\v2\x1b.flotilla.v1.IdleGoals.GoalR\x05goals\x1a\xff\x01\n" +
+	"\x05goals\x18\x01 \x03(\v2\x1b.flotilla.v1.IdleGoals.GoalR\x05goals\x1a\x9e\x02\n" +
 	"\x04Goal\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\rR\x04kind\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x17\n" +
@@ -1440,7 +1449,10 @@ const file_flotilla_v1_health_proto_rawDesc = "" +
 	"\aclosest\x18\x06 \x01(\x04R\aclosest\x12\x1a\n" +
 	"\bposition\x18\a \x01(\x04R\bposition\x12\x1a\n" +
 	"\brestarts\x18\b \x01(\x05R\brestarts\x123\n" +
-	"\x06copies\x18\t \x03(\v2\x1b.flotilla.v1.IdleGoals.CopyR\x06copies\x1a\x87\x01\n" +
+	"\x06copies\x18\t \x03(\v2\x1b.flotilla.v1.IdleGoals.CopyR\x06copies\x12\x1d\n" +
+	"\n" +
+	"assumed_ms\x18\n" +
+	" \x01(\x03R\tassumedMs\x1a\x87\x01\n" +
 	"\x04Copy\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\x04R\x06target\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\x04R\aattempt\x12\x14\n" +

@@ -52,8 +52,8 @@ func (r *stallReview) membersOf(id raft.GroupID) []shardmap.Member {
 func (r *stallReview) excusedAt(goal Goal) (at time.Time) {
 	copies := r.copies[goal.GoalKey]
 	switch {
-	case goal.Kind != GoalShard && r.hasQueuedSnapshot(goal.Group):
-		at = r.watch.snapshotGrewAt
+	case r.awaitsSnapshot(goal):
+		at = r.watch.comparedAt
 	case slices.ContainsFunc(copies, func(c Copy) bool { return c.Wait == Runs }):
 	case len(copies) > 0:
 		for _, c := range copies {
@@ -97,12 +97,6 @@ func (r *stallReview) blockerAdvancedAt(c Copy) time.Time {
 	return time.Time{}
 }
 
-func (r *stallReview) hasQueuedSnapshot(id raft.GroupID) bool {
-	return slices.ContainsFunc(r.membersOf(id), func(m shardmap.Member) bool {
-		return r.Snapshots[raft.ReplicaKey{Group: id, Replica: m.Replica}].IsQueued
-	})
-}
-
 // mayWaitForMaintenance reports whether a maintenance can keep a group from changing its voters. The config group also
 // waits for nodes that are not its members.
 func (r *stallReview) mayWaitForMaintenance(id raft.GroupID) bool {
@@ -121,9 +115,12 @@ func (r *stallReview) causeOf(goal Goal, restarts int) phrase.Text {
 	}
 	copies := r.copies[goal.GoalKey]
 	waiting := slices.IndexFunc(copies, func(c Copy) bool { return c.Wait != Runs })
-	_, hasLeader := r.view.observedGroup(goal.Group)
+	observed, hasLeader := r.view.observedGroup(goal.Group)
+	voters, learners := splitMembers(observed.Members)
 	pending, isPending := r.State.PendingFor(goal.Group)
 	switch {
+	case goal.Kind == GoalReplicas && r.awaitsSnapshot(goal):
+		return phrase.New("the leader has not begun to send its snapshot: check the disks of the group's nodes")
 	case r.Refused[goal.Group] && goal.Kind != GoalShard:
 		return phrase.New("the config group refuses the planner's operation")
 	case r.view.lacksIntact(goal.Group):
@@ -139,11 +136,14 @@ func (r *stallReview) causeOf(goal Goal, restarts int) phrase.Text {
 		return phrase.New("the planner counts replace-after from the last election in the config group")
 	case !hasLeader:
 		return phrase.New("no leader has reported")
+	case goal.Kind == GoalReplicas && len(learners) == 0 && r.view.learnersThatFit(len(voters)) == 0:
+		// The queue omits the config group.
+		return phrase.New("it waits for %s", WaitOf(Copy{Wait: WaitsForUpgrade, WaitGroup: goal.Group}))
 	case isPending:
 		return phrase.New("the operation %s does not end", pending.Body.Kind())
 	case slices.ContainsFunc(copies, func(c Copy) bool { return c.Started }):
 		return phrase.New("the copy has begun, but no data arrives: check the network and the disks")
-	case goal.Kind == GoalReplicas && len(goal.Lost)+len(goal.Drained) > 0 && r.lacksTarget(goal.Group):
+	case goal.Kind == GoalReplicas && len(learners)+len(r.view.candidatesWithRoom(goal.Group, voters)) == 0 && len(goal.Lost)+len(goal.Drained) > 0:
 		return phrase.New("it waits for %s", WaitOf(Copy{Wait: WaitsForNode}))
 	case goal.Kind != GoalReplicas && len(r.State.Doubts) > 0:
 		return phrase.New("the shards of the recovered groups are not all accounted for")
@@ -159,11 +159,4 @@ func (r *stallReview) lacksMajority(id raft.GroupID) bool {
 		}
 	}
 	return balance <= 0
-}
-
-// lacksTarget reports whether a group has no learner, and no node that could get one.
-func (r *stallReview) lacksTarget(id raft.GroupID) bool {
-	observed, _ := r.view.observedGroup(id)
-	_, learners := splitMembers(observed.Members)
-	return len(learners)+len(r.view.candidatesWithRoom(id, observed.Members)) == 0
 }

@@ -8,13 +8,16 @@ import (
 
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 const (
 	// StallAfter is how long a goal may make no progress. It leaves the planner time to give up a learner and to try another.
 	StallAfter = 2 * time.Minute
-	// installTimeMax limits the time that is added to StallAfter after a long copy, whose installation shows no progress.
+	// installTimeMax limits the time that the installation of a long copy may take.
 	installTimeMax = 10 * time.Minute
+	// comparedBytesPerSecond is a low estimate of how fast replicas are compared before a snapshot is sent.
+	comparedBytesPerSecond = 4 << 20
 	// reviewAfter is how long a goal must be idle before the watch asks the queue for the reason, which costs a plan.
 	reviewAfter = 20 * time.Second
 	// forgetAfter is how long a goal that ended without success is remembered, in case it returns.
@@ -37,6 +40,8 @@ type StallWatch struct {
 	// snapshots is that of the last input, and snapshotGrewAt is when any snapshot last grew.
 	snapshots      map[raft.ReplicaKey]SnapshotProgress
 	snapshotGrewAt time.Time
+	// comparedAt is when a comparison before a snapshot was last assumed to run.
+	comparedAt time.Time
 }
 
 // StallInput is what a StallWatch sees of the cluster. The maps may be nil.
@@ -55,7 +60,7 @@ type StallInput struct {
 // SnapshotProgress is how far a snapshot has come.
 type SnapshotProgress struct {
 	ReceivedBytes int64
-	// IsQueued is true while it waits for other snapshots.
+	// IsQueued is true while it waits for other snapshots, or for a comparison of the replicas.
 	IsQueued bool
 }
 
@@ -64,6 +69,8 @@ type GoalHistory struct {
 	GoalKey
 	// Idle is the time since the last progress, and Busy is how long the present step had made progress until then.
 	Idle, Busy time.Duration
+	// Assumed is how long progress has been assumed since it was last seen; see StallWatch.assumeProgress.
+	Assumed time.Duration
 	// Closest is the lowest distance that the goal has had, and Distance and Position are its last ones.
 	Closest, Distance, Position uint64
 	// Restarts counts the copies that have started over since the last step.
@@ -128,7 +135,7 @@ func (w *StallWatch) Update(in StallInput) (stalls []Stall) {
 			h.Idle = min(h.Idle, in.Now.Sub(excusedAt))
 		}
 		g.isExcused = h.Idle < reviewAfter
-		if h.Idle >= StallAfter+min(h.Busy/10, installTimeMax) {
+		if h.Idle >= StallAfter {
 			stalls = append(stalls, Stall{Goal: g.goal, Idle: h.Idle, Cause: review.causeOf(g.goal, h.Restarts+g.returns)})
 		}
 	}
@@ -147,7 +154,7 @@ func (w *StallWatch) prepare(in StallInput) {
 	if w.advancedAt == nil {
 		w.advancedAt = make(map[raft.GroupID]time.Time)
 	}
-	maps.DeleteFunc(w.advancedAt, func(_ raft.GroupID, at time.Time) bool { return in.Now.Sub(at) > StallAfter+installTimeMax })
+	maps.DeleteFunc(w.advancedAt, func(_ raft.GroupID, at time.Time) bool { return in.Now.Sub(at) > StallAfter })
 	for key, snapshot := range in.Snapshots {
 		if snapshot.ReceivedBytes > w.snapshots[key].ReceivedBytes {
 			w.snapshotGrewAt = in.Now
@@ -167,7 +174,8 @@ func (w *StallWatch) observe(in StallInput, goal Goal) {
 		g.returns++
 	}
 	h := &g.history
-	h.Idle += max(0, in.Now.Sub(g.seenAt))
+	elapsed := max(0, in.Now.Sub(g.seenAt))
+	h.Idle += elapsed
 	g.goal, g.seenAt = goal, in.Now
 	hasMoved := goal.position != h.Position
 	isCloser := hasMoved && (goal.distance < h.Closest || h.Closest == 0)
@@ -181,9 +189,51 @@ func (w *StallWatch) observe(in StallInput, goal Goal) {
 	}
 	h.Distance, h.Position = goal.distance, goal.position
 	if hasCopied := h.recordCopies(in, goal); hasCopied || isCloser {
-		h.Idle, h.Busy = 0, h.Busy+h.Idle
+		h.Idle, h.Assumed, h.Busy = 0, 0, h.Busy+min(h.Idle+h.Assumed, StallAfter)
+		w.noteAdvance(in.Now, goal)
+	} else if w.assumeProgress(in, g, elapsed) {
+		h.Idle = 0
 		w.noteAdvance(in.Now, goal)
 	}
+}
+
+// assumeProgress reports whether a goal may be busy with work that no report measures: the comparison before a snapshot,
+// or the installation after a copy. It spends the time that the size of the data allows for that.
+func (w *StallWatch) assumeProgress(in StallInput, g *watchedGoal, elapsed time.Duration) bool {
+	allowed, awaitsSnapshot := min(g.history.Busy/10, installTimeMax), in.awaitsSnapshot(g.goal)
+	if awaitsSnapshot {
+		if in.Now.Sub(w.snapshotGrewAt) < reviewAfter {
+			// It may be behind that snapshot, and have its comparison still to come.
+			return true
+		}
+		allowed = max(allowed, in.timeToCompare(g.goal.Group))
+	}
+	if g.history.Assumed+elapsed > allowed || allowed == 0 {
+		return false
+	}
+	g.history.Assumed += elapsed
+	if awaitsSnapshot {
+		w.comparedAt = in.Now
+	}
+	return true
+}
+
+// awaitsSnapshot reports whether a snapshot for a goal has yet to begin. Nodes do not report that of a damaged voter.
+func (in StallInput) awaitsSnapshot(goal Goal) bool {
+	g, _ := in.State.Group(goal.Group)
+	isQueued := func(m shardmap.Member) bool {
+		return in.Snapshots[raft.ReplicaKey{Group: g.ID, Replica: m.Replica}].IsQueued
+	}
+	return goal.Kind == GoalIntact || (goal.Kind == GoalReplicas && slices.ContainsFunc(g.Members, isQueued))
+}
+
+func (in StallInput) timeToCompare(id raft.GroupID) time.Duration {
+	observed, _ := topology.ObservedGroupOf(&in.Observed, id)
+	bytes := observed.Size.Usual * uint64(max(0, len(in.State.ShardsOf(id))-len(observed.Size.Unusual)))
+	for _, shard := range observed.Size.Unusual {
+		bytes += shard.Bytes
+	}
+	return time.Duration(bytes/comparedBytesPerSecond) * time.Second
 }
 
 func newGoalHistory(goal Goal) GoalHistory {
