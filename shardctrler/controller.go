@@ -137,6 +137,8 @@ type Controller struct {
 	orders         orderQueue
 	// lastTurn is nil unless this node runs the reconciler, and that has made a turn.
 	lastTurn atomic.Pointer[publishedTurn]
+	// idleGoals lets this node continue the watch for stalls if it becomes the leader of the config group. It may be nil.
+	idleGoals atomic.Pointer[receivedGoals]
 
 	stop context.CancelFunc
 	// ctx is cancelled by Close.
@@ -169,8 +171,6 @@ type Controller struct {
 	oversight *flotillav1.Oversight
 	// progress is the last measured progress of copies.
 	progress publishedProgress
-	// idleGoals lets this node continue the watch for stalls if it becomes the leader of the config group.
-	idleGoals receivedGoals
 }
 
 // proposalsMax limits the pending proposals of this node. Further callers wait.

@@ -43,6 +43,9 @@
 // So the config group may lose its leader at any point; the next one continues.
 // [Reconciler.Turn] runs one iteration of this loop, so that a simulator can drive it.
 //
+// The reconciler backs off if the log refuses an operation as invalid (reconciler_refusals.go), and warns of work that
+// makes no progress (reconciler_stalls.go).
+//
 // # Orders
 //
 // An order takes effect at most once. Each has a subject, which names what it changes. An order is overtaken if another

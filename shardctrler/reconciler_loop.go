@@ -104,7 +104,7 @@ func (l *reconcilerLoop) run(ctx context.Context) {
 		return
 	}
 	l.c.logger.Info("leading the config group", "term", l.term)
-	l.reconciler.stalls.resume(time.Now(), l.c.lastIdleGoals())
+	l.reconciler.stalls.resume(time.Now(), l.c.idleGoals.Load())
 	l.calls.Go(func() { l.forecasts.run(ctx) })
 	for ctx.Err() == nil {
 		changed, viewChanged, answered := l.machine.Changed(), l.c.News(), l.responded.Wait()

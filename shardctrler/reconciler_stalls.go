@@ -40,7 +40,10 @@ type receivedGoals struct {
 }
 
 // resume continues the watch of the former leader.
-func (t *stallTracker) resume(now time.Time, received receivedGoals) {
+func (t *stallTracker) resume(now time.Time, received *receivedGoals) {
+	if received == nil {
+		return
+	}
 	if age := now.Sub(received.at); age < idleGoalsRetention {
 		t.watch = planner.ResumeStallWatch(decodeIdleGoals(received.goals), now.Add(-min(age, unwatchedMax)))
 	}
@@ -77,21 +80,6 @@ func (t *stallTracker) toShare() *flotillav1.IdleGoals {
 	}
 	t.isShared = true
 	return encodeIdleGoals(t.watch.IdleGoals())
-}
-
-func (c *Controller) receiveIdleGoals(goals *flotillav1.IdleGoals) {
-	if goals == nil {
-		return
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.idleGoals = receivedGoals{goals, time.Now()}
-}
-
-func (c *Controller) lastIdleGoals() receivedGoals {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.idleGoals
 }
 
 func encodeIdleGoals(histories []planner.GoalHistory) *flotillav1.IdleGoals {

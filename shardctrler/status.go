@@ -57,7 +57,9 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	}
 	report.UptimeMs = time.Since(c.started).Milliseconds()
 	c.addOwnHealth(report)
-	c.receiveIdleGoals(r.IdleGoals)
+	if r.IdleGoals != nil {
+		c.idleGoals.Store(&receivedGoals{r.IdleGoals, time.Now()})
+	}
 	report.Links = exchangeLinks(c.options.Home, r)
 	if c.options.Failures != nil {
 		report.Failures = c.options.Failures()

@@ -21,6 +21,7 @@ func allMutants() []*mutant {
 		undoMutants(), restMutants(),
 		eventMutants(), standbyMutants(), successionMutants(), healthMutants(), historyMutants(), queueMutants(), scanMutants(),
 		lostDiskMutants(),
+		stallMutants(),
 		usageMutants(),
 	)
 }

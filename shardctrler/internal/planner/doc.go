@@ -62,4 +62,5 @@
 //
 // A new order needs its command line and its explanation in explain_decision.go. If it copies data, disks.go checks the room.
 // world_orders_test.go must draw each order and setting.
+// If an order takes time, goals.go must know when it is done.
 package planner

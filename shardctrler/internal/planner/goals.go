@@ -187,8 +187,10 @@ func replicasGoal(s *topology.State, g topology.Group, lost map[raft.NodeID]bool
 		goal.work = "the repair of"
 	case len(goal.Drained) > 0:
 		goal.work = "the drain of"
-	case voters != want:
-		goal.work = "the change of the number of replicas of"
+	case voters < want:
+		goal.work = "the addition of replicas to"
+	case voters > want:
+		goal.work = "the removal of replicas from"
 	default:
 		goal.work = "the move of a replica of"
 	}

@@ -136,7 +136,7 @@ func (r *stallReview) causeOf(goal Goal, restarts int) phrase.Text {
 		return phrase.New("the planner counts replace-after from the last election in the config group")
 	case !hasLeader:
 		return phrase.New("no leader has reported")
-	case goal.Kind == GoalReplicas && len(learners) == 0 && r.view.learnersThatFit(len(voters)) == 0:
+	case goal.Kind == GoalReplicas && len(voters) >= topology.MembersMax(r.State):
 		// The queue omits the config group.
 		return phrase.New("it waits for %s", WaitOf(Copy{Wait: WaitsForUpgrade, WaitGroup: goal.Group}))
 	case isPending:

@@ -85,8 +85,8 @@ func doNothing() {}
 func TestEveryOrderThatThePlannerIgnoresStalls(t *testing.T) {
 	for want, order := range map[string]func(*watchedFleet){
 		"the drain of groups":      func(f *watchedFleet) { f.mustOrder(topology.DrainNode{Node: 4}) },
-		"number of replicas":       func(f *watchedFleet) { f.mustOrder(topology.Set{Name: topology.SettingReplicas, Number: 5}) },
-		"the change of the number": func(f *watchedFleet) { f.mustOrder(topology.Set{Name: topology.SettingReplicas, Number: 1}) },
+		"the addition of replicas": func(f *watchedFleet) { f.mustOrder(topology.Set{Name: topology.SettingReplicas, Number: 5}) },
+		"the removal of replicas":  func(f *watchedFleet) { f.mustOrder(topology.Set{Name: topology.SettingReplicas, Number: 1}) },
 		"the move of shard 0":      func(f *watchedFleet) { f.mustOrder(topology.OrderMove{Shard: 0, To: f.state.Shards[0].Group%4 + 2}) },
 		"the creation of group 6":  func(f *watchedFleet) { f.addGroups(1) },
 		"after the loss of node 4": func(f *watchedFleet) {
