@@ -107,6 +107,18 @@ func coordinatorMutants() []*mutant {
 			killers: by("./shardctrler/internal/planner", "TestAZoneIsAway"),
 		},
 		{
+			name:    "undone-growth-is-finished-first",
+			breaks:  "a shard stays where it is if the group that it was to move to is removed",
+			changes: in("shardctrler/internal/topology/rebalance.go", "serverRemains && !ownerRemains", "serverRemains && !ownerRemains && false"),
+			killers: by("./shardctrler/internal/planner", "TestAGrowthThatIsTakenBackLeavesTheOldGroups"),
+		},
+		{
+			name:    "needless-replicas-are-copied-to-the-end",
+			breaks:  "a lower number of replicas ends the copies that no repair needs",
+			changes: in("shardctrler/internal/topology/settings.go", "next.Replicas < d.Policy.Replicas", "false"),
+			killers: by("./shardctrler/internal/planner", "TestEachOrderIsTakenBackCheaply"),
+		},
+		{
 			name:    "groups-added-while-nodes-still-join",
 			breaks:  "nothing is copied while nodes are still joining",
 			changes: in("shardctrler/internal/planner/plan_regroup.go", "p.regrouping = true", "p.regrouping = false"),

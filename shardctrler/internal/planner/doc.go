@@ -23,6 +23,7 @@
 //
 //	plan_regroup.go   how many groups there are
 //	plan_shrink.go    which groups are removed
+//	plan_undo.go      whether an unfinished change of that number is taken back
 //	plan_separate.go  whether each shard gets its own group
 //	plan_replicas.go  which learners become voters, and which replicas a group has too many
 //	queue.go          which copies of shards and replicas run; below feature level 6, see plan_moves_level5.go

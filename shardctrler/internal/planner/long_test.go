@@ -21,6 +21,7 @@ import (
 func TestLongAConfigGroupThatWentBack(t *testing.T)      { TestAConfigGroupThatWentBack(t) }
 func TestLongGroupsArePlacedWell(t *testing.T)           { TestGroupsArePlacedWell(t) }
 func TestLongPlansEndEven(t *testing.T)                  { TestPlansEndEven(t) }
+func TestLongTakingBack(t *testing.T)                    { TestTakingBackCostsLittleMoreThanUndoing(t) }
 func TestLongForesee(t *testing.T)                       { TestForesee(t) }
 func TestLongAddingANodeCopiesNothingTwice(t *testing.T) { TestAddingANodeCopiesNothingTwice(t) }
 

@@ -92,12 +92,12 @@ func (r replicaSet) learnerOn(node raft.NodeID) int {
 	return slices.IndexFunc(r.usable, func(m topology.ObservedMember) bool { return m.Node == node })
 }
 
-// dropAbandoned removes the learners of an undone drain or order, as far as the group does not need them. It reports
+// dropAbandoned removes the learners of an undone drain, order or setting, as far as the group does not need them. It reports
 // whether there are any.
 func (r replicaSet) dropAbandoned(p *planner, placement topology.Placement) bool {
 	needed := max(0, r.size-len(r.kept))
-	isAbandoned := func(m topology.ObservedMember) bool { return m.Replica <= placement.Abandoned }
-	if len(r.usable) <= needed || !slices.ContainsFunc(r.usable, isAbandoned) {
+	isUndone := func(m topology.ObservedMember) bool { return m.Replica <= placement.Abandoned }
+	if len(r.usable) <= needed || !slices.ContainsFunc(r.usable, isUndone) {
 		return false
 	}
 	const reason = "a drain or an order was undone, so its learner is not needed"
@@ -109,10 +109,17 @@ func (r replicaSet) dropAbandoned(p *planner, placement topology.Placement) bool
 		return false
 	}
 	best := slices.SortedStableFunc(slices.Values(r.usable), func(a, b topology.ObservedMember) int {
-		return cmp.Compare(p.crowdingOf(a, r.kept), p.crowdingOf(b, r.kept))
+		return cmp.Or(cmp.Compare(p.crowdingOf(a, r.kept), p.crowdingOf(b, r.kept)),
+			falseFirst(!isCaughtUp(a), !isCaughtUp(b)), cmp.Compare(b.WrittenBytes, a.WrittenBytes))
 	})
 	p.addLearners(r.group, r.voters, best[:needed], nil, reason)
 	return true
+}
+
+// isAbandoned reports whether the order that a learner was added for was undone, and no new one asks for it.
+func isAbandoned(p topology.Placement, learner topology.ObservedMember) bool {
+	order, _ := p.Pending()
+	return learner.Replica <= p.Abandoned && order.Node != learner.Node
 }
 
 // isPinned reports whether the replica on a node is pinned, and no order moves it away.

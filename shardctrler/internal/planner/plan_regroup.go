@@ -171,8 +171,8 @@ func (p *planner) regroup() bool {
 	if lostNewGroups := p.lostNewGroups(); len(lostNewGroups) > 0 && len(lostNewGroups) < current {
 		return p.removeGroups(lostNewGroups, "the nodes of new groups were lost before these had a leader")
 	}
-	// Nothing is gained by waiting for further nodes here, because the growth would go on meanwhile.
-	if want <= current && p.mayBalanceData() && p.undoGrowth(d) {
+	// This does not wait for further nodes, because the growth would go on meanwhile.
+	if want <= current && p.mayBalanceData() && p.drainsUnfilledGroup() && p.undoGrowth(d) {
 		return true
 	}
 	switch {
@@ -181,6 +181,8 @@ func (p *planner) regroup() bool {
 	case p.observed.Steady < joinWait:
 		p.regrouping = true
 		return false
+	case p.undoGrowth(d) || p.undoRemoval(d):
+		return true
 	case want > current && wantsGroupPerShard && p.separateShards(d):
 		return true
 	case want > current && wantsGroupPerShard && sharedGroups <= current:

@@ -64,7 +64,8 @@ func (p *planner) balanceReplicas() {
 }
 
 // expectSwap finds the voter that a pending learner will replace, and counts it in the layout as having left its node.
-// Otherwise the node would still look too full, and another group would move a replica away from it too.
+// Otherwise the node would still look too full, and another group would move a replica away from it too. The same goes for
+// surplus voters, and for learners that replace nobody.
 func (p *planner) expectSwap(g topology.Group) {
 	var incoming, kept []topology.ObservedMember
 	for _, m := range p.groupUse(g.ID).members {
@@ -74,10 +75,25 @@ func (p *planner) expectSwap(g topology.Group) {
 			kept = append(kept, topology.ObservedMember{Member: m})
 		}
 	}
-	if len(incoming) > 0 && len(kept) >= int(p.state.Policy.Replicas) {
-		outgoing, _ := p.voterToReplace(g.ID, incoming[0], kept)
-		p.release(g.ID, outgoing.Node)
-		p.expectedToLeave[g.ID] = outgoing.Node
+	size := int(p.state.Policy.Replicas)
+	if len(kept) < size {
+		return
+	}
+	// Without its newest voters, a group is where it was before the number of replicas rose.
+	outgoing := kept[size:]
+	switch {
+	case len(incoming) == 0:
+	case len(outgoing) > 0 || isAbandoned(topology.PlacementOf(p.state, g.ID), incoming[0]):
+		for _, m := range incoming {
+			p.release(g.ID, m.Node)
+		}
+	default:
+		voter, _ := p.voterToReplace(g.ID, incoming[0], kept)
+		outgoing = []topology.ObservedMember{voter}
+	}
+	for _, m := range outgoing {
+		p.release(g.ID, m.Node)
+		p.expectedToLeave[g.ID] = append(p.expectedToLeave[g.ID], m.Node)
 	}
 }
 
@@ -114,7 +130,7 @@ func (p *planner) planGroupReplicas(g topology.Group) {
 	if !known || observed.Joint || observed.Epoch != g.Epoch || p.pending[g.ID] || !g.Born {
 		return
 	}
-	if node, isExpected := p.expectedToLeave[g.ID]; isExpected {
+	for _, node := range p.expectedToLeave[g.ID] {
 		// The following steps decide anew which replica leaves.
 		p.undoRelease(g.ID, node)
 	}
@@ -200,7 +216,8 @@ func isQueuedRepair(view *clusterView, g topology.Group, voters, kept []topology
 
 // shrink removes a group's surplus voters. It picks voters that are unexpectedly absent first, then damaged ones, then
 // those in the most crowded zone, those that are not pinned, those in maintenance, and those on probation. Among equals it
-// keeps the preferred leader, or the current leader if the preferred one cannot lead, and picks the voters on the fullest nodes.
+// keeps the preferred leader, or the current leader if the preferred one cannot lead, and picks the voters on the fullest nodes,
+// and then the newest.
 func (p *planner) shrink(g topology.Group, observed topology.ObservedGroup, kept []topology.ObservedMember, size int, reason string) {
 	p.noteRepair(g.ID)
 	if p.pendingChanges >= changesMax {
@@ -220,7 +237,7 @@ func (p *planner) shrink(g topology.Group, observed topology.ObservedGroup, kept
 			return cmp.Or(falseFirst(isSilent(a.Node), isSilent(b.Node)), falseFirst(isAbsent(a.Node), isAbsent(b.Node)), falseFirst(a.Damaged, b.Damaged),
 				cmp.Compare(p.crowdingOf(a, kept), p.crowdingOf(b, kept)), falseFirst(!isPinned(placement, a.Node), !isPinned(placement, b.Node)),
 				falseFirst(inMaintenance(a.Node), inMaintenance(b.Node)), falseFirst(!p.isTrusted(a.Node), !p.isTrusted(b.Node)),
-				falseFirst(a.Node != leader, b.Node != leader), p.compareFullness(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
+				falseFirst(a.Node != leader, b.Node != leader), p.compareFullness(a.Node, b.Node), cmp.Compare(a.Replica, b.Replica))
 		})
 		p.release(g.ID, outgoing.Node)
 		kept = withoutMember(kept, outgoing)

@@ -2,7 +2,6 @@ package planner
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/raft"
@@ -11,7 +10,7 @@ import (
 )
 
 // This file decides which groups are removed, and where their shards go. It looks at where the data is, and not at where
-// an earlier plan wants it. So a growth that is taken back costs only what it has copied.
+// an earlier plan wants it.
 
 // filledShare is the fraction of the mean size from which a group counts as filled. Balancing tolerates no smaller groups.
 const filledShare = 1 - deadBand - shareTolerance
@@ -25,42 +24,6 @@ type removableGroup struct {
 	worth float64
 }
 
-// undoGrowth removes groups if nodes are drained before their new groups are filled, and reports whether it has planned
-// that. Of the numbers of groups that suit the demand, it takes the one that leaves the most data where it is.
-func (p *planner) undoGrowth(d demand) bool {
-	serving, meanWeight := topology.ServingGroups(p.state), p.meanGroupWeight()
-	isUndone := func(id raft.GroupID) bool {
-		use := p.groupUse(id)
-		return use.servedWeight < filledShare*min(meanWeight, use.weight) && slices.ContainsFunc(use.nodes, p.isDraining)
-	}
-	if !slices.ContainsFunc(serving, isUndone) || !p.allHaveLeaders() {
-		return false
-	}
-	totalWeight, order := meanWeight*float64(len(serving)), p.groupsToRemove(len(serving)-d.nodes)
-	bestCount, bestWeight := 0, -1.0
-	for count := 0; count <= len(order); count++ {
-		if count > 0 {
-			serving = slices.DeleteFunc(serving, func(id raft.GroupID) bool { return id == order[count-1] })
-		}
-		if !p.suits(d, len(serving)) {
-			continue
-		}
-		if weight := p.weightInPlace(serving, totalWeight/float64(len(serving))); weight > bestWeight {
-			bestCount, bestWeight = count, weight
-		}
-	}
-	groups := len(topology.ServingGroups(p.state)) - bestCount
-	return p.removeGroups(order[:bestCount], fmt.Sprintf("nodes are drained before their groups are filled, and %v need only %d groups", d, groups))
-}
-
-// suits reports whether the planner would keep the given number of groups.
-func (view *clusterView) suits(d demand, groups int) bool {
-	if view.needsGroupPerShard(d, groups) {
-		return groups == d.shards
-	}
-	return d.wantedGroups(groups, int(view.state.Policy.Groups)) == groups
-}
-
 // meanGroupWeight returns the mean weight of the serving groups.
 func (view *clusterView) meanGroupWeight() (weight float64) {
 	serving := topology.ServingGroups(view.state)
@@ -68,15 +31,6 @@ func (view *clusterView) meanGroupWeight() (weight float64) {
 		weight += view.groupUse(id).weight
 	}
 	return weight / float64(len(serving))
-}
-
-// weightInPlace returns the weight of the replicas that need no copy if these groups remain, each with the given share.
-func (view *clusterView) weightInPlace(groups []raft.GroupID, share float64) (weight float64) {
-	for _, id := range groups {
-		g, _ := view.state.Group(id)
-		weight += min(share, view.groupUse(id).servedWeight) * float64(int(view.state.Policy.Replicas)-view.missingReplicas(g))
-	}
-	return weight
 }
 
 // groupsToRemove returns up to n groups to remove, the best choice first. It prefers those that lack replicas or shards,

@@ -114,7 +114,7 @@ func (p *planner) swap(g topology.Group, observed topology.ObservedGroup, kept [
 	}
 	outgoing, evensZones := p.voterToReplace(g.ID, learner, kept)
 	isPointless := outgoing.Node != 0 && !evensZones && !outgoing.Damaged && !p.nodeUse(outgoing.Node).isOverfull() &&
-		p.nodeUse(outgoing.Node).fullness(0) < p.nodeUse(learner.Node).fullness(0)
+		p.nodeUse(outgoing.Node).fullness(0) <= p.nodeUse(learner.Node).fullness(0)
 	if outgoing.Node == 0 || isPointless {
 		p.release(g.ID, learner.Node)
 		p.replaceVoters(g, observed, kept, nil, "the nodes have become even, so the learner is not needed")

@@ -54,8 +54,8 @@ type stepResults struct {
 	losesShards map[raft.GroupID]bool
 	// newPreferred has the groups whose preferred leader this plan changes.
 	newPreferred map[raft.GroupID]bool
-	// expectedToLeave has, for each group, the node whose replica expectSwap has released.
-	expectedToLeave map[raft.GroupID]raft.NodeID
+	// expectedToLeave has, for each group, the nodes whose voters expectSwap has released.
+	expectedToLeave map[raft.GroupID][]raft.NodeID
 	// regrouping is true if groups are about to be added or removed.
 	regrouping bool
 	// repairing is true if a group is being repaired.
@@ -75,7 +75,7 @@ func newPlanner(s *topology.State, o topology.Observed) *planner {
 	p := new(planner)
 	p.clusterView = clusterView{state: s, observed: o, layout: layoutOf(s, o), allReported: true, tooManyDown: topology.TooManyDown(s)}
 	p.stepResults = stepResults{pending: groupsWithPending(s), losesShards: make(map[raft.GroupID]bool), newPreferred: make(map[raft.GroupID]bool)}
-	p.expectedToLeave = make(map[raft.GroupID]raft.NodeID)
+	p.expectedToLeave = make(map[raft.GroupID][]raft.NodeID)
 	p.unfit = p.findUnfit()
 	p.zoning = p.findZoning()
 	// A leader-zone needs the queue, and so the operation HoldCopies; see fillLeaderZone.

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"testing"
 
+	"pgregory.net/rapid"
+
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -205,6 +207,23 @@ func removeGroupAndCancel(f *timedFleet) func() {
 	}
 }
 
+// autoGroupsAndBack lets the planner choose the number of groups, and then orders the former number.
+func autoGroupsAndBack(f *timedFleet) func() {
+	count, last := len(topology.ServingGroups(f.state)), f.state.LastGroup
+	cancel := orderAndBack(f, topology.Set{Name: topology.SettingGroups, Number: 1}, f.groupsSetting(), topology.CancelAllMoves{}, topology.ResumeMoves{})
+	return func() {
+		cancel()
+		for _, id := range topology.ServingGroups(f.state) {
+			if id > last {
+				f.mustOrder(topology.RemoveGroup{Group: id})
+			}
+		}
+		if missing := count - len(topology.ServingGroups(f.state)); missing > 0 {
+			addGroupsAndRemove(missing)(f)
+		}
+	}
+}
+
 func moveShardsAndBack(n shardmap.ShardID) changeOfMind {
 	return func(f *timedFleet) func() {
 		var back topology.MoveShards
@@ -236,8 +255,6 @@ func moveReplicaAndBack(to raft.NodeID) changeOfMind {
 type takeBackCost struct {
 	// undoing is what it would have cost to put everything back, and copied is what was copied after the change of mind.
 	undoing, copied float64
-	// isLate is true if the order had been carried out completely.
-	isLate bool
 }
 
 // changeMind gives an order, takes it back after some ticks, and lets the cluster come to rest. It returns false if
@@ -249,7 +266,7 @@ func (f *timedFleet) changeMind(change changeOfMind, ticks int) (cost takeBackCo
 	if takeBack == nil {
 		return cost, false
 	}
-	cost.isLate = f.run(ticks) < ticks
+	f.run(ticks)
 	cost.undoing, f.copiedBytes = float64(f.bytesToReturnTo(before))/stored, 0
 	takeBack()
 	const ticksMax = 2000
@@ -289,4 +306,113 @@ func TestFewerReplicasEndTheCopiesThatNoRepairNeeds(t *testing.T) {
 	if members := f.members(2); len(members) != 3 || slices.ContainsFunc(members, func(m shardmap.Member) bool { return m.Replica > g.LastReplica || m.Node == lost }) {
 		t.Errorf("the members were %s and are %s, want a learner in place of node %d", topology.MembersText(g.Members), topology.MembersText(members), lost)
 	}
+}
+
+func TestEachOrderIsTakenBackCheaply(t *testing.T) {
+	changes := map[string]changeOfMind{
+		"join": joinAndDrain(machines(3, "abcd", 4, 400*gb)), "drain": drainAndBack(1, 2, 3),
+		"more replicas": replicasAndBack(5), "fewer replicas": replicasAndBack(1), "leader-zone": leaderZoneAndBack("a"),
+		"group add": addGroupsAndRemove(2), "group remove": removeGroupAndCancel, "groups auto": autoGroupsAndBack,
+		"shard move": moveShardsAndBack(12), "move-replica": moveReplicaAndBack(6),
+	}
+	for name, change := range changes {
+		for _, isAuto := range []bool{false, true} {
+			for _, ticks := range []int{1, 5, 12, 16} {
+				policy := topology.Init{Shards: 128, Replicas: 3, Groups: 8, AutoGroups: isAuto, Level: protocol.Level8}
+				cost, _ := withTime(newFleet(t, policy, 32*gb, machines(8, "abcd", 4, 400*gb))).changeMind(change, ticks)
+				if cost.copied > 1.25*cost.undoing+min(0.08, cost.undoing+0.01) {
+					t.Errorf("%s, after %d ticks, with automatic groups %v: %v", name, ticks, isAuto, cost)
+				}
+			}
+		}
+	}
+}
+
+// Balancing answers the order with a second copy, which only swaps the roles of two nodes once the order is gone.
+func TestBalancingEndsWithTheOrderThatCausedIt(t *testing.T) {
+	for to := range raft.NodeID(4) {
+		f := withTime(newFleet(t, topology.Init{Shards: 256, Replicas: 1, Groups: 7, Level: protocol.Level8}, gb, machines(4, "a", 4, 400*gb)))
+		if cost, _ := f.changeMind(moveReplicaAndBack(to+1), 2); cost.copied > 0.05 {
+			t.Errorf("a move to node %d: %v", to+1, cost)
+		}
+	}
+}
+
+// The number of groups is rounded to a multiple of the nodes. So a drain may add groups, and a new node may remove some.
+func TestARoundedNumberOfGroupsIsTakenBack(t *testing.T) {
+	for _, c := range []struct {
+		groups uint64
+		nodes  int
+		change changeOfMind
+	}{{5, 10, drainAndBack(1)}, {4, 6, joinAndDrain(machines(5, "a", 4, 4000*gb))}} {
+		policy := topology.Init{Shards: 256, Replicas: 3, Groups: c.groups, AutoGroups: true, Level: protocol.Level8}
+		f := withTime(newFleet(t, policy, 400*gb, machines(c.nodes, "a", 4, 4000*gb)))
+		before := f.state
+		cost, _ := f.changeMind(c.change, joinTicks+1)
+		if got, want := topology.ServingGroups(f.state), topology.ServingGroups(before); !slices.Equal(got, want) || f.state.Config().Num == before.Config().Num {
+			t.Errorf("%d nodes: %v; the groups are %v, want %v after a change", c.nodes, cost, got, want)
+		}
+	}
+}
+
+func TestARemovalCancelsTheMovesThatItOverrulesFromLevel8On(t *testing.T) {
+	for level, want := range map[uint32]bool{protocol.Level7: false, protocol.Level8: true} {
+		f := withTime(newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 4, AutoGroups: true, Level: level}, gb, machines(3, "abc", 2, 200*gb)))
+		takeBack := joinAndDrain(machines(3, "abc", 2, 200*gb))(f)
+		for !slices.ContainsFunc(f.state.Moves, topology.MayYield) {
+			f.tick()
+		}
+		takeBack()
+		f.commit(f.observe(), Plan(f.state, f.observe()))
+		if got := !slices.ContainsFunc(f.state.Moves, topology.MayYield); got != want || len(topology.ServingGroups(f.state)) != 4 {
+			t.Errorf("level %d: the groups are %v, and all moves are cancelled: %v", level, topology.ServingGroups(f.state), got)
+		}
+	}
+}
+
+// drawChangeOfMind draws one of the orders and settings that cause copies.
+func drawChangeOfMind(t *rapid.T, f *timedFleet, hardware func(n int) []machine) changeOfMind {
+	node := rapid.Custom(func(t *rapid.T) raft.NodeID { return raft.NodeID(rapid.IntRange(1, len(f.state.Nodes)).Draw(t, "id")) })
+	orders := []string{"join", "drain", "replicas", "leader-zone", "group add", "group remove", "groups auto", "shard move", "move-replica"}
+	switch rapid.SampledFrom(orders).Draw(t, "order") {
+	case "join":
+		return joinAndDrain(hardware(rapid.IntRange(1, len(f.state.Nodes)).Draw(t, "joining")))
+	case "drain":
+		return drainAndBack(slices.Sorted(slices.Values(rapid.SliceOfNDistinct(node, 1, 3, rapid.ID).Draw(t, "drained")))...)
+	case "replicas":
+		return replicasAndBack(rapid.SampledFrom([]uint64{1, 3, 5, 7}).Draw(t, "other replicas"))
+	case "leader-zone":
+		return leaderZoneAndBack("a")
+	case "group add":
+		return addGroupsAndRemove(rapid.IntRange(1, 6).Draw(t, "added"))
+	case "group remove":
+		return removeGroupAndCancel
+	case "groups auto":
+		return autoGroupsAndBack
+	case "shard move":
+		return moveShardsAndBack(shardmap.ShardID(rapid.IntRange(1, 32).Draw(t, "moved")))
+	}
+	return moveReplicaAndBack(node.Draw(t, "target"))
+}
+
+// An order that is taken back at any step costs little more than putting back what has moved. Nearly all cases meet the
+// limit of TestEachOrderIsTakenBackCheaply. The limit here also covers the rare ones in which replicas or leaders do not
+// return to the same nodes, so that the planner then evens out the zones or the sizes of groups.
+func TestTakingBackCostsLittleMoreThanUndoing(t *testing.T) {
+	rapid.Check(t, func(rt *rapid.T) {
+		policy := topology.Init{Shards: 256, Level: protocol.Level8, AutoGroups: rapid.Bool().Draw(rt, "auto")}
+		policy.Replicas = rapid.SampledFrom([]uint64{3, 5, 1}).Draw(rt, "replicas")
+		policy.Groups = rapid.Uint64Range(4, 24).Draw(rt, "groups")
+		zones := rapid.SampledFrom([]string{"a", "abc", "abcd", "aabc"}).Draw(rt, "zones")
+		bytes := rapid.SampledFrom([]int64{gb, 400 * gb}).Draw(rt, "bytes")
+		hardware := func(n int) []machine { return machines(n, zones, 4, 4000*gb) }
+		nodes := rapid.IntRange(max(3, int(policy.Replicas)), 12).Draw(rt, "nodes")
+		f := withTime(newFleet(t, policy, bytes, hardware(nodes)))
+		groups := len(topology.ServingGroups(f.state))
+		ticks := rapid.IntRange(0, 40).Draw(rt, "ticks")
+		cost, _ := f.changeMind(drawChangeOfMind(rt, f, hardware), ticks)
+		if cost.copied > 1.5*cost.undoing+0.15+1/float64(groups) {
+			rt.Fatalf("with %d groups, %v", groups, cost)
+		}
+	})
 }

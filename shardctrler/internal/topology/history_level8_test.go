@@ -15,6 +15,11 @@ func drawLevel8(h *history, c Command) Command {
 	if h.intN(25) == 0 {
 		return drawSuccession(h)
 	}
+	if shard := h.shard(); h.intN(50) == 0 && int(shard) < len(h.state.Shards) {
+		// This keeps the shard's group, if that is being removed.
+		b := Rebalance{Config: h.state.Config().Num, Shards: []Reassigned{{Shard: shard, To: h.state.Shards[shard].Group}}}
+		return Commit{Operations: []Operation{{Reason: "reason", Body: b}}}
+	}
 	switch h.intN(100) {
 	case 0:
 		return h.asOrder(MissingRights{Users: h.intN(2) == 0, Enforcement: h.intN(2) == 0})

@@ -47,7 +47,7 @@ func (p Placement) abandoningLearners(g Group) Placement {
 	return p
 }
 
-// abandonLearners ends the copies of replicas that a former setting has caused. Those that a group needs go on.
+// abandonLearners ends the copies that a higher number of replicas has caused. Those that a group needs go on.
 func abandonLearners(d *draft) {
 	for _, g := range DataGroups(&d.State) {
 		PlacementOf(&d.State, g.ID).abandoningLearners(g).store(d, Placement{})

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -162,6 +163,7 @@ func (c MoveShards) applyTo(d *draft) any {
 	owners, pinned := c.assignment(&d.State)
 	isNew := !slices.Equal(owners, before.Owners) || !slices.Equal(pinned, before.Pinned)
 	if isNew {
+		withdrawOutflows(&d.State, owners, pinned)
 		d.addConfig(reason, owners, pinned)
 	}
 	c.supersede(d)
@@ -189,6 +191,28 @@ func (c MoveShards) applyTo(d *draft) any {
 		d.addEvent(kind, subject, reason)
 	}
 	return ordered
+}
+
+// withdrawOutflows changes the owners of an order. For each shard that the order takes from a group, one stays there that
+// the planner wanted to take, if its move has not begun. The planner may have reacted to an earlier order, which this one
+// takes back.
+func withdrawOutflows(s *State, owners []raft.GroupID, pinned []shardmap.ShardID) {
+	if !s.Has(protocol.Level8) || !s.Config().Balancing {
+		return
+	}
+	taken, moving := make(map[raft.GroupID]int), s.MovingShards()
+	for shard, owner := range Owners(s) {
+		if g, exists := s.Group(owner); owners[shard] != owner && exists && !g.Leaving {
+			taken[owner]++
+		}
+	}
+	for i, assignment := range s.Shards {
+		_, isPinned := slices.BinarySearch(pinned, shardmap.ShardID(i))
+		if owners[i] != assignment.Group && taken[assignment.Group] > 0 && !isPinned && !moving[shardmap.ShardID(i)].Begun {
+			owners[i] = assignment.Group
+			taken[assignment.Group]--
+		}
+	}
 }
 
 // overrule cancels a move that does not take its shard to the group r.To, unless the target serves the shard already.

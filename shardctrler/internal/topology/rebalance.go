@@ -18,7 +18,8 @@ type Rebalance struct {
 	Add []NewGroup
 	// Remove lists the groups to remove, sorted by ID. They are deleted when their shards have left.
 	Remove []raft.GroupID
-	// Shards is sorted by shard.
+	// Shards is sorted by shard. From feature level 8 on, a group that is being removed stays if it is assigned a shard
+	// that it still serves.
 	Shards []Reassigned
 }
 
@@ -41,6 +42,10 @@ func (d *draft) commitRebalance(o Operation, b Rebalance) error {
 		return err
 	}
 	o = d.withID(o)
+	for _, id := range b.keptGroups(&d.State) {
+		g, _ := d.Group(id)
+		editHolds(d).keepGroup(g, "the planner needs it again")
+	}
 	for _, g := range b.Add {
 		created, _ := d.Group(d.createGroup(g, false /* initial */))
 		d.addOperationEvent(o, "add-group", SubjectGroup(created.ID), "replicas "+MembersText(created.Members).String())
@@ -57,6 +62,19 @@ func (d *draft) commitRebalance(o Operation, b Rebalance) error {
 	d.addOperationEvent(o, b.Kind(), "cluster", fmt.Sprintf("config %d: %s", d.Config().Num, o.Reason))
 	overruleMoves(d, before)
 	return nil
+}
+
+// keptGroups returns the groups whose removal the operation ends, sorted.
+func (b Rebalance) keptGroups(s *State) (groups []raft.GroupID) {
+	if !s.Has(protocol.Level8) || !s.Policy.AutoGroups {
+		return nil
+	}
+	for _, r := range b.Shards {
+		if g, _ := s.Group(r.To); g.Leaving && uint64(r.Shard) < uint64(len(s.Shards)) && s.Shards[r.Shard].Group == g.ID {
+			groups = append(groups, g.ID)
+		}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(groups)))
 }
 
 // overruleMoves cancels the running moves of the shards that a new config has reassigned. The argument before has the
@@ -106,6 +124,7 @@ func (s *State) checkRebalance(b Rebalance) ([]raft.GroupID, error) {
 		}
 		serving = slices.Delete(serving, i, i+1)
 	}
+	serving = slices.Sorted(slices.Values(append(serving, b.keptGroups(s)...)))
 	for i, g := range b.Add {
 		if err := s.checkNewGroup(g); err != nil {
 			return nil, err

@@ -292,8 +292,7 @@ func (d *draft) applySet(c Set) error {
 	if c.Name == SettingVerifyEvery {
 		d.changeChecks().Since = d.Time
 	}
-	leavesZone := d.Policy.LeaderZone != "" && next.LeaderZone != d.Policy.LeaderZone
-	if d.Has(protocol.Level8) && (next.Replicas < d.Policy.Replicas || leavesZone) {
+	if d.Has(protocol.Level8) && next.Replicas < d.Policy.Replicas {
 		abandonLearners(d)
 	}
 	d.setPolicy(next, c.Name, "an operator")
