@@ -1,6 +1,7 @@
 package virtual
 
 import (
+	"bytes"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -21,9 +22,9 @@ import (
 const copiedValueBytes = 32 << 10
 
 // fillTag writes values that do not compress to the shard of a tag.
-func fillTag(t *testing.T, c *nodetest.Cluster, tag string, bytes int) {
+func fillTag(t *testing.T, c *nodetest.Cluster, tag string, size int) {
 	kv := c.Client(0)
-	for i := range bytes / copiedValueBytes {
+	for i := range size / copiedValueBytes {
 		mustSucceed(t, errorOnly(kv.Put(t.Context(), fmt.Sprintf("%s%04d", tag, i), incompressible(copiedValueBytes))))
 	}
 }
@@ -61,7 +62,8 @@ func drainOrder(node uint64) order {
 // startFastWrites sends 7 MB a second. The function command returns the n-th command without its value.
 func startFastWrites(t *testing.T, c *nodetest.Cluster, command func(n int) []any) (stop func()) {
 	conn := redis.NewClient(&redis.Options{Addr: c.RESP(0), Dialer: c.Dial, ReadTimeout: time.Minute})
-	value, n := make([]byte, 350_000), 0
+	// Pages of zeros would not be stored.
+	value, n := bytes.Repeat([]byte("v"), 350_000), 0
 	stopCallers := startCallers(t, 1, func(int) error {
 		defer sleepUntil(time.Now().Add(time.Second / 20))
 		n++
@@ -77,11 +79,11 @@ func startFastWrites(t *testing.T, c *nodetest.Cluster, command func(n int) []an
 // Between two pages of the larger one, clients add more than one page can skip.
 func TestAFirstCopyEndsWhateverClientsWrite(t *testing.T) {
 	for name, command := range map[string]func(tag string, n int) []any{
-		"appended keys":    func(tag string, n int) []any { return []any{"SET", fmt.Sprintf("%slog%06d", tag, n)} },
-		"scattered keys":   func(tag string, n int) []any { return []any{"SET", fmt.Sprintf("%s%04d-%d", tag, rand.N(12), n)} },
-		"overwrites":       func(tag string, n int) []any { return []any{"SET", fmt.Sprintf("%s%04d", tag, n%100)} },
-		"a growing list":   func(tag string, _ int) []any { return []any{"RPUSH", tag + "list"} },
-		"a growing string": func(tag string, _ int) []any { return []any{"APPEND", tag + "string"} },
+		"appended keys":   func(tag string, n int) []any { return []any{"SET", fmt.Sprintf("%slog%06d", tag, n)} },
+		"scattered keys":  func(tag string, n int) []any { return []any{"SET", fmt.Sprintf("%s%04d-%d", tag, rand.N(12), n)} },
+		"overwrites":      func(tag string, n int) []any { return []any{"SET", fmt.Sprintf("%s%04d", tag, n%100)} },
+		"a growing list":  func(tag string, _ int) []any { return []any{"RPUSH", tag + "list"} },
+		"growing strings": func(tag string, n int) []any { return []any{"APPEND", fmt.Sprint(tag, "string", n/100)} },
 	} {
 		t.Run(name, func(t *testing.T) {
 			nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -91,8 +93,13 @@ func TestAFirstCopyEndsWhateverClientsWrite(t *testing.T) {
 				tags := tagsOfOneGroup(c, 2)
 				fillTag(t, c, tags[0], 12*copiedValueBytes)
 				fillTag(t, c, tags[1], 4<<20)
-				small, large := beginMoveOf(t, c, tags[0]), beginMoveOf(t, c, tags[1])
-				wait.For(t, "both copies have begun", func() bool { return len(slowCopies{c, t}.copied()) == 2 })
+				large := beginMoveOf(t, c, tags[1])
+				wait.For(t, "the large shard has its first page", func() bool { return len(slowCopies{c, t}.copied()) == 1 })
+				small := beginMoveOf(t, c, tags[0])
+				wait.For(t, "the small shard has its first page", func() bool { return len(slowCopies{c, t}.copied()) == 2 })
+				if phase := phaseOfMove(t, c, small); phase != "importing" {
+					t.Fatalf("the small shard is %s before the first write", phase)
+				}
 				defer startFastWrites(t, c, func(n int) []any { return command(tags[0], n) })()
 				// The small shard has two pages, and each waits for one of the large shard at most.
 				for began := time.Now(); phaseOfMove(t, c, small) != "done"; time.Sleep(time.Second / 4) {
