@@ -171,8 +171,9 @@ func (p *planner) regroup() bool {
 	if lostNewGroups := p.lostNewGroups(); len(lostNewGroups) > 0 && len(lostNewGroups) < current {
 		return p.removeGroups(lostNewGroups, "the nodes of new groups were lost before these had a leader")
 	}
+	undo := undoStep{p, d}
 	// This does not wait for further nodes, because the growth would go on meanwhile.
-	if want <= current && p.mayBalanceData() && p.drainsUnfilledGroup() && p.undoGrowth(d) {
+	if want <= current && p.mayBalanceData() && undo.drainsUnfilledGroup() && undo.undoGrowth() {
 		return true
 	}
 	switch {
@@ -181,7 +182,7 @@ func (p *planner) regroup() bool {
 	case p.observed.Steady < joinWait:
 		p.regrouping = true
 		return false
-	case p.undoGrowth(d) || p.undoRemoval(d):
+	case undo.undoGrowth() || undo.undoRemoval():
 		return true
 	case want > current && wantsGroupPerShard && p.separateShards(d):
 		return true
