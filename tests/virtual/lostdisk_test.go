@@ -27,8 +27,8 @@ const diskReplaceAfter = 20 * time.Second
 // lostDisks is a cluster whose nodes lose their disks, while a client writes new keys.
 type lostDisks struct {
 	*nodetest.Cluster
-	t  *testing.T
-	kv *client.Client
+	t              *testing.T
+	writer, reader *client.Client
 	// startedAs has the flag --name of the nodes that the map lists under another name.
 	startedAs map[int]string
 
@@ -51,11 +51,11 @@ func withLostDisks(t *testing.T, names []string, test func(*lostDisks)) {
 		}
 		c.Bootstrap(len(names), cluster.Shape{})
 		c.SetSetting("replace-after", diskReplaceAfter.String())
-		d.kv = c.Client()
+		d.writer, d.reader = c.Client(), c.Client()
 		ctx, stop := context.WithCancel(t.Context())
-		var writer sync.WaitGroup
-		writer.Go(func() { d.write(ctx) })
-		defer writer.Wait()
+		var writing sync.WaitGroup
+		writing.Go(func() { d.write(ctx) })
+		defer writing.Wait()
 		defer stop()
 		time.Sleep(5 * time.Second)
 		test(d)
@@ -69,7 +69,7 @@ func (d *lostDisks) write(ctx context.Context) {
 	for i := 0; ctx.Err() == nil; i++ {
 		key := fmt.Sprint("key", i)
 		callCtx, cancel := context.WithTimeout(ctx, 10*time.Second)
-		_, err := d.kv.Put(callCtx, key, []byte("value of "+key))
+		_, err := d.writer.Put(callCtx, key, []byte("value of "+key))
 		cancel()
 		d.mu.Lock()
 		if err == nil {
@@ -96,7 +96,7 @@ func (d *lostDisks) checkKeys() {
 		d.t.Fatalf("only %d writes were acknowledged", len(keys))
 	}
 	for _, key := range keys {
-		if item, err := d.kv.Get(d.t.Context(), key); err != nil || string(item.Value) != "value of "+key {
+		if item, err := d.reader.Get(d.t.Context(), key); err != nil || string(item.Value) != "value of "+key {
 			d.t.Fatalf("%s has the value %q (%v)", key, item.Value, err)
 		}
 	}
@@ -221,8 +221,10 @@ func TestANodeWithAnEmptyDiskIsTakenIn(t *testing.T) {
 	})
 }
 
+// A first node often has no --join, and then knows its cluster only as long as the others reach it.
 func TestANodeThatWaitsForItsNameFoundsNoCluster(t *testing.T) {
 	withLostDisks(t, threeNames(), func(d *lostDisks) {
+		d.Adjust = func(_ int, o *node.Options) { o.Join = nil }
 		d.loseDisk(0)
 		d.waitUntilSaying(0, "belongs to node 1")
 		d.Isolate(0)
@@ -261,6 +263,30 @@ func TestASecondDiskIsLostBeforeTheRebuild(t *testing.T) {
 		failsWith(d.t, d.Node(1).Init(d.t.Context(), 16, 3, 4), "already a cluster")
 		d.restartWith(1, secondDir)
 		d.waitRebuilt(1)
+	})
+}
+
+// Both disks are gone for good. The successors keep running while an operator recovers the last node.
+func TestSuccessorsJoinARecoveredCluster(t *testing.T) {
+	withLostDisks(t, threeNames(), func(d *lostDisks) {
+		d.loseDisk(2)
+		d.waitUntilSaying(2, "is down")
+		d.loseDisk(1)
+		d.waitUntilSaying(1, "does not answer")
+		d.Stop(0)
+		_, err := node.RecoverConfig(d.Nodes[0].DataDir)
+		mustSucceed(d.t, err)
+		d.Start(0)
+		for _, g := range d.Map().Groups[1:] {
+			recovery := &flotillav1.ChangeClusterRequest_RecoverGroup{RecoverGroup: &flotillav1.RecoverGroup{Group: g.Id}}
+			wait.NoError(d.t, func() error {
+				_, err := d.ClusterClient(0).ChangeCluster(d.t.Context(), &flotillav1.ChangeClusterRequest{Change: recovery})
+				return err
+			})
+		}
+		d.WaitReady(1)
+		d.waitRebuilt(2)
+		d.reader = d.Client() // The cluster has a new ID.
 	})
 }
 
