@@ -25,6 +25,10 @@ type environment struct {
 
 // withOptions returns the environment with the replacements from the options.
 func (s environment) withOptions(o Options) environment {
+	// A simulated machine has its own disk, as well as its own network.
+	if machine, ok := o.Network.(interface{ Disk() vfs.FS }); ok {
+		s.fs = machine.Disk()
+	}
 	if o.fs != nil {
 		s.fs = o.fs
 	}

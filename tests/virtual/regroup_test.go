@@ -12,6 +12,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
@@ -35,32 +36,48 @@ func newElasticCluster(t *testing.T, c *nodetest.Cluster, shards, keys, valueByt
 	}
 	c.Bootstrap(3, cluster.Shape{Shards: shards})
 	c.SetSetting("groups", "auto")
-	kv, random := c.Client(0, 1, 2), rand.NewChaCha8([32]byte{})
+	kv := c.Client(0, 1, 2)
+	e.fill(kv, keys, valueBytes)
+	e.runClient(callInterval, func(ctx context.Context, i int) error {
+		key, value := fmt.Sprint("counter", i%100), fmt.Sprint(i)
+		_, putErr := kv.Put(ctx, key, []byte(value))
+		item, getErr := kv.Get(ctx, key)
+		if putErr != nil || getErr != nil || string(item.Value) != value {
+			return fmt.Errorf("%s was set to %s (%v), and is %q (%v)", key, value, putErr, item.Value, getErr)
+		}
+		return nil
+	})
+	return e
+}
+
+// fill writes keys with random values, which checkValues reads.
+func (e *elasticCluster) fill(kv *client.Client, keys, valueBytes int) {
+	random := rand.NewChaCha8([32]byte{})
 	for i := range keys {
 		key, value := fmt.Sprint("key", i), make([]byte, valueBytes)
 		random.Read(value)
 		e.values[key] = value
-		if _, err := kv.Put(t.Context(), key, value); err != nil {
-			t.Fatal(err)
+		if _, err := kv.Put(e.t.Context(), key, value); err != nil {
+			e.t.Fatal(err)
 		}
 	}
-	ctx, cancel := context.WithCancel(t.Context())
-	var writer sync.WaitGroup
-	e.stop = func() { cancel(); writer.Wait() }
-	t.Cleanup(e.stop)
-	writer.Go(func() {
+}
+
+// runClient repeats a call until checkValues begins. The first error fails the test.
+func (e *elasticCluster) runClient(interval time.Duration, call func(ctx context.Context, i int) error) {
+	ctx, cancel := context.WithCancel(e.t.Context())
+	var caller sync.WaitGroup
+	e.stop = func() { cancel(); caller.Wait() }
+	e.t.Cleanup(e.stop)
+	caller.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
-			key, value := fmt.Sprint("counter", i%100), fmt.Sprint(i)
-			_, putErr := kv.Put(ctx, key, []byte(value))
-			item, getErr := kv.Get(ctx, key)
-			if ctx.Err() == nil && (putErr != nil || getErr != nil || string(item.Value) != value) {
-				t.Errorf("%s was set to %s (%v), and is %q (%v)", key, value, putErr, item.Value, getErr)
+			if err := call(ctx, i); err != nil && ctx.Err() == nil {
+				e.t.Error(err)
 				return
 			}
-			time.Sleep(callInterval)
+			time.Sleep(interval)
 		}
 	})
-	return e
 }
 
 func (e *elasticCluster) addNode() int {
@@ -122,7 +139,7 @@ func (e *elasticCluster) awaitEven(groups, replicas int) {
 func (e *elasticCluster) checkValues() {
 	e.t.Helper()
 	e.stop()
-	kv := e.Client(0, 1, 2)
+	kv := e.Client(e.RunningNodes()...)
 	for key, want := range e.values {
 		if item, err := kv.Get(e.t.Context(), key); err != nil || string(item.Value) != string(want) {
 			e.t.Fatalf("a read of %s returned a wrong value of %d bytes (error %v)", key, len(item.Value), err)
