@@ -11,6 +11,12 @@ func nodeMutants() []*mutant {
 			killers: by(relay, "TestAThirdNodeConnects"),
 		},
 		{
+			name:    "a-relay-trusts-an-address",
+			breaks:  "a lost node does not count as alive because another node has taken its address",
+			changes: in("node/internal/relay/relay.go", "if !r.awaitPing(s.Context(), target.ID) {", "if false {"),
+			killers: by(relay, "TestARelayPingsItsTargetFirst"),
+		},
+		{
 			name:    "a-watch-waits-for-a-dead-node",
 			breaks:  "a watch that one node has opened at another soon tries a third node if the other is lost",
 			changes: in("node/internal/relay/route.go", "if rt.failFast && ", "if false && rt.failFast && "),

@@ -28,9 +28,9 @@
 //
 // # What a node refuses
 //
-// A node relays only between members of its cluster, only to the address in its own shard map, and never to a silent
-// node. It always dials directly, so there are no chains or loops. It relays at most Options.RelayedMax connections,
-// and buffers at most windowBytes per connection and direction.
+// A node relays only between members of its cluster, only to the address in its own shard map, and only to a node
+// that responds to its pings. It always dials directly, so there are no chains or loops. It relays at most
+// Options.RelayedMax connections, and buffers at most windowBytes per connection and direction.
 //
 // # Clients
 //

@@ -15,6 +15,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/sockets"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -162,6 +163,9 @@ func (r *Relay) Connect(s flotillav1.Relay_ConnectServer) error {
 	default:
 		return status.Errorf(codes.ResourceExhausted, "the node already carries %d connections for others", cap(r.relaySlots))
 	}
+	if !r.awaitPing(s.Context(), target.ID) {
+		return status.Errorf(codes.Unavailable, "node %d does not respond to this node either", target.ID)
+	}
 	return r.dialAndServe(s.Context(), target, nil /* buffers */, func(ctx context.Context, socket net.Conn) error {
 		if err := s.Send(new(flotillav1.RelayPiece)); err != nil {
 			return err
@@ -169,6 +173,22 @@ func (r *Relay) Connect(s flotillav1.Relay_ConnectServer) error {
 		newPipe(s, socket).run(ctx)
 		return nil
 	})
+}
+
+// awaitPing reports whether a node responds to pings, and starts them if need be. A successful dial proves nothing,
+// because another node may have taken the address. The caller would count the target as alive for as long as the
+// relayed connection lasts.
+func (r *Relay) awaitPing(ctx context.Context, target raft.NodeID) bool {
+	ctx, cancel := context.WithTimeout(ctx, r.dialTimeout())
+	defer cancel()
+	pings := r.options.Pings
+	for !pings.Alive(target) {
+		pings.Ask(target)
+		if pings.Silent(target) || tick.Sleep(ctx, pollInterval) != nil {
+			return false
+		}
+	}
+	return true
 }
 
 // dialAndServe dials a member directly, and calls the function serve with the socket. That function must return

@@ -426,3 +426,30 @@ func TestBytesInFlightAreLimited(t *testing.T) {
 		t.Errorf("%d bytes were in flight, at most %d are allowed", unreadMax, windowBytes)
 	}
 }
+
+// askedPings knows nothing of a node until it is asked, as in a large cluster.
+type askedPings struct {
+	pings
+	responds bool
+	isAsked  *atomic.Bool
+}
+
+func (p askedPings) Alive(raft.NodeID) bool  { return p.isAsked.Load() && p.responds }
+func (p askedPings) Silent(raft.NodeID) bool { return p.isAsked.Load() && !p.responds }
+func (p askedPings) Ask(raft.NodeID)         { p.isAsked.Store(true) }
+
+// If a node does not respond to pings although its address accepts connections, another node has taken the address.
+func TestARelayPingsItsTargetFirst(t *testing.T) {
+	for _, responds := range []bool{true, false} {
+		loopback.Virtual(t, func(t *testing.T) {
+			w := newWorld(t, 3)
+			w.nodes[1].options.Pings = askedPings{pings{w, 2}, responds, new(atomic.Bool)}
+			w.setCut(1, 3, true)
+			conn, _ := w.connectTo(3, true /* resends */)
+			err := w.callHealth(conn)
+			if isRelayed := w.nodes[0].HasRelayedConn(3); isRelayed != responds || (err == nil) != responds {
+				t.Errorf("the target responds to pings: %t, but a call returns %v, and relayed is %t", responds, err, isRelayed)
+			}
+		})
+	}
+}
