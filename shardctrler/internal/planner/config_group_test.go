@@ -3,6 +3,7 @@ package planner
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -63,4 +64,15 @@ func TestAnOrderOnTheConfigGroupSaysThatItWaitsForItsTarget(t *testing.T) {
 	if obstacles := w.checkRest(); len(obstacles) != 1 || !strings.Contains(obstacles[0].text, "to respond") {
 		t.Fatalf("the obstacles are %+v, want the node that is down", obstacles)
 	}
+}
+
+// The config group shrinks to three voters, of which two are down. So the drain must wait for one of them.
+func TestADrainOfTheConfigGroupNamesTheVoterThatItWaitsFor(t *testing.T) {
+	w := newPlainWorld(t, 5, "a", 1 /* replicas */, 1 /* groups */)
+	w.mustOrder(topology.Set{Name: topology.SettingReplaceAfter, Number: uint64((1000 * time.Hour).Milliseconds())})
+	w.join(machines(1, "a", 4, 100*gb)...)
+	w.stop(4)
+	w.stop(5)
+	w.mustOrder(topology.DrainNodes{Nodes: []raft.NodeID{1, 2, 3}})
+	w.finish()
 }

@@ -117,6 +117,9 @@ func (r *stallReview) causeOf(goal Goal, restarts int) phrase.Text {
 	waiting := slices.IndexFunc(copies, func(c Copy) bool { return c.Wait != Runs })
 	observed, hasLeader := r.view.observedGroup(goal.Group)
 	voters, learners := splitMembers(observed.Members)
+	silent := slices.IndexFunc(voters, func(m topology.ObservedMember) bool {
+		return !r.view.observedNode(m.Node).Alive && r.view.keepsReplicas(m.Node)
+	})
 	pending, isPending := r.State.PendingFor(goal.Group)
 	switch {
 	case goal.Kind == GoalReplicas && r.awaitsSnapshot(goal):
@@ -145,6 +148,9 @@ func (r *stallReview) causeOf(goal Goal, restarts int) phrase.Text {
 		return phrase.New("the copy has begun, but no data arrives: check the network and the disks")
 	case goal.Kind == GoalReplicas && len(learners)+len(r.view.candidatesWithRoom(goal.Group, voters)) == 0 && len(goal.Lost)+len(goal.Drained) > 0:
 		return phrase.New("it waits for %s", WaitOf(Copy{Wait: WaitsForNode}))
+	case goal.Kind == GoalReplicas && silent >= 0 && len(learners) > 0 && r.view.mayVote(learners...):
+		// The voters that would remain have no majority without it.
+		return phrase.New("it waits for %s", WaitOf(Copy{Wait: WaitsForNode, WaitNode: voters[silent].Node}))
 	case goal.Kind != GoalReplicas && len(r.State.Doubts) > 0:
 		return phrase.New("the shards of the recovered groups are not all accounted for")
 	}

@@ -74,7 +74,8 @@ type plannerMemory struct {
 	config                          shardmap.ConfigNum
 	nodes                           []raft.NodeID
 	// proposed is a plan that is not in the log yet, so that an order can overtake it.
-	proposed *topology.Commit
+	proposed   *topology.Commit
+	plannedFor *topology.State
 }
 
 // worldStep is shorter than topology.DownAfter, so that the planner also sees nodes that are silent but not yet down.
@@ -276,25 +277,34 @@ func (w *wideWorld) propose() bool {
 	if w.storesScenes {
 		commit = topology.CommitPlan(w.state, o, planned)
 	}
-	w.memory.proposed = &commit
+	w.memory.proposed, w.memory.plannedFor = &commit, w.state
 	return true
 }
 
-// commitProposed commits the last plan. The log may refuse an operation only if another entry has overtaken it, and never
-// as invalid.
+// commitProposed commits the last plan. The state that it was made for must accept all its operations. If another entry has
+// overtaken it, the log may refuse some, but not as invalid.
 func (w *wideWorld) commitProposed() {
-	commit := w.memory.proposed
+	commit, plannedFor := w.memory.proposed, w.memory.plannedFor
 	w.memory.proposed = nil
 	if commit == nil || !w.canDecide() {
 		return
 	}
-	isOvertaken := commit.Applied != w.state.Applied
-	for i, err := range w.apply(*commit).(topology.Committed).Refused {
-		_, isInvalid := errors.AsType[*topology.InvalidError](err)
-		if op := commit.Operations[i]; isInvalid {
-			w.fail("the log refuses %s (%s) as invalid: %v", OperationText(op), op.Reason, err)
-		} else if err != nil && !isOvertaken {
-			w.fail("the log refuses %s (%s), although the plan is fresh: %v", OperationText(op), op.Reason, err)
+	isOvertaken := plannedFor != w.state
+	// The log calls new groups invalid if the number of replicas has just changed. The reconciler allows for that.
+	hasSameReplicas := plannedFor.Policy.Replicas == w.state.Policy.Replicas
+	answer := w.apply(*commit)
+	for i, err := range answer.(topology.Committed).Refused {
+		if _, isInvalid := errors.AsType[*topology.InvalidError](err); isInvalid && hasSameReplicas {
+			w.fail("the log refuses %s (%s) as invalid: %v", OperationText(commit.Operations[i]), commit.Operations[i].Reason, err)
+		}
+	}
+	if isOvertaken {
+		_, answers := topology.Apply(plannedFor, w.index, plannedFor.Time, []topology.Command{*commit})
+		answer = answers[0]
+	}
+	for i, err := range answer.(topology.Committed).Refused {
+		if err != nil {
+			w.fail("the log refuses %s (%s), although the plan is fresh: %v", OperationText(commit.Operations[i]), commit.Operations[i].Reason, err)
 		}
 	}
 }
