@@ -1,0 +1,99 @@
+package planner
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// In a cluster of any shape, an order that is taken back at any step costs little more than undoing what was done.
+func TestTakingBackInAnyWorld(t *testing.T) {
+	for seed := *firstHistoryFlag; seed < *firstHistoryFlag+*historiesFlag; seed++ {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			w := drawWorld(t.Fatalf, seed)
+			_ = w.order(topology.RaiseLevel{Level: protocol.Level8, Nodes: w.allNodes()})
+			w.finish()
+			w.rng = rand.New(rand.NewPCG(seed, 4))
+			// Copies must take much longer than operations, or most would end before the planner can stop them.
+			w.copies.stepsMin = 12
+			w.checkTakeBack()
+		})
+	}
+}
+
+func (w *wideWorld) checkTakeBack() {
+	before, stored := w.state, int64(0)
+	for _, bytes := range w.storedBytes() {
+		stored += bytes
+	}
+	next := oneOf(w.rng, w.drawGrowth, w.drawGrowth, w.drawDrain, w.drawDrain, w.drawGroupOrder, w.drawShardOrder, w.drawReplicaOrder, w.drawReplicas, w.drawMaintenance)()
+	if next.order != nil && w.order(next.order) != nil {
+		return
+	}
+	evening := int64(0)
+	if _, isAdd := next.order.(topology.AddGroups); isAdd {
+		// The order also gives the old groups equally many shards. Those move there and back, as the manual says.
+		for shard, owner := range topology.Owners(w.state) {
+			if owner <= before.LastGroup && owner != before.Shards[shard].Group {
+				evening += 2 * w.shardBytes[shard] * int64(before.Policy.Replicas)
+			}
+		}
+	}
+	for range w.rng.IntN(40) {
+		w.step(worldStep)
+	}
+	if !w.takeBack(next) {
+		return
+	}
+	w.mustOrder(topology.Set{Name: topology.SettingGroups, Number: topology.Choose[uint64](before.Policy.AutoGroups, 1, 0)})
+	// What is copied until the planner's operations arrive counts as done.
+	for range 3 {
+		w.step(worldStep)
+	}
+	undoing := w.bytesToReturnTo(before) + evening
+	w.copiedBytes = 0
+	w.rest()
+	// Balancing cannot be finer than a replica or a shard.
+	grain := slices.Max(w.shardBytes) * int64(before.Policy.Replicas)
+	for _, bytes := range w.groupBytes() {
+		grain = max(grain, bytes)
+	}
+	if w.copiedBytes > undoing+undoing/4+stored/10+grain {
+		w.fail("%d MiB are copied, but undoing needs %d of %d MiB\n%s", w.copiedBytes/mb, undoing/mb, stored/mb, w.story())
+	}
+}
+
+// drawGrowth starts nodes. A drain takes that back.
+func (w *wideWorld) drawGrowth() givenOrder {
+	last := w.state.LastNode
+	w.drawJoin()
+	return undoneBy(nil, topology.DrainNodes{Nodes: w.nodesWhere(func(n topology.Node) bool { return n.ID > last })})
+}
+
+// bytesToReturnTo returns what it would cost to put each shard and replica back where an earlier state has it. What
+// can no longer be stopped counts as done.
+func (w *wideWorld) bytesToReturnTo(earlier *topology.State) (bytes int64) {
+	moving := w.state.MovingShards()
+	for shard, a := range earlier.Shards {
+		g, _ := earlier.Group(a.Group)
+		members := w.members[g.ID]
+		if o, _ := w.state.PendingFor(g.ID); o.Body != nil {
+			if change, isChange := o.Body.(topology.ChangeMembership); isChange {
+				members = change.Members
+			}
+		}
+		c := w.copies.moves[moving[shardmap.ShardID(shard)].ID]
+		hasLeft := w.state.Shards[shard].Group != g.ID || (c != nil && c.isComplete())
+		for _, m := range g.Members {
+			if hasLeft || !slices.ContainsFunc(votersOf(members), func(o shardmap.Member) bool { return o.Node == m.Node }) {
+				bytes += w.shardBytes[shard]
+			}
+		}
+	}
+	return bytes
+}
