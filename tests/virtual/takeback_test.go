@@ -21,14 +21,21 @@ func TestAGrowthThatIsTakenBackMovesOnlyWhatHasMoved(t *testing.T) {
 		e := newElasticCluster(t, c, 64 /* shards */, 400 /* keys */, 20_000 /* valueBytes */)
 		c.SetSetting("copy-rate", "256KiB")
 		before := c.Map()
-		countMoves := func() (moves, displaced int) {
-			for i, now := range c.Map().Shards {
-				moves += int(now.Generation - before.Shards[i].Generation)
-				if now.Group != before.Shards[i].Group {
-					displaced++
+		// countMoves returns the number of finished moves, and how many of them led into a new group.
+		countMoves := func() (moves, outward int) {
+			response, err := c.ClusterClient(0).ListMoves(t.Context(), &v1.ListMovesRequest{Brief: true})
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, m := range response.Moves {
+				if m.Verified {
+					moves++
+				}
+				if m.Verified && m.To > before.Groups[len(before.Groups)-1].Id {
+					outward++
 				}
 			}
-			return moves, displaced
+			return moves, outward
 		}
 		e.growTo(6)
 		wait.For(t, "a shard has moved", func() bool {
@@ -36,9 +43,6 @@ func TestAGrowthThatIsTakenBackMovesOnlyWhatHasMoved(t *testing.T) {
 			return moves > 0
 		})
 		e.drainTo(3)
-		time.Sleep(time.Second)
-		_, displaced := countMoves()
-		c.SetSetting("copy-rate", "default")
 		wait.Within(t, 10*time.Minute, func() error {
 			time.Sleep(time.Second)
 			if groups := len(c.Map().Groups); groups != len(before.Groups) {
@@ -46,11 +50,11 @@ func TestAGrowthThatIsTakenBackMovesOnlyWhatHasMoved(t *testing.T) {
 			}
 			return c.CheckSettled()
 		})
-		moves, _ := countMoves()
-		t.Logf("%d shards had left, and there were %d moves in all", displaced, moves)
-		// The groups may get back other numbers of shards than they have lost, which balancing then corrects.
-		if moves > 2*displaced+3 {
-			t.Error("want about two moves for each")
+		moves, outward := countMoves()
+		t.Logf("%d shards had left, and there were %d moves in all", outward, moves)
+		// The growth plans about 43 moves, and those that run when the nodes are drained may still end.
+		if moves > 2*outward || outward > 16 {
+			t.Error("want at most 16 shards that leave, and two moves for each")
 		}
 		e.checkValues()
 	})
