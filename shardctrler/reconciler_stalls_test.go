@@ -41,6 +41,7 @@ func TestAnInvalidOperationIsRetriedRarelyAndReported(t *testing.T) {
 		}
 		mustInit(t, a, initRequest(16 /* shards */, 3 /* replicas */, 4 /* groups */))
 		waitSettled(t, f, 30*time.Second, 4 /* nodes */, 4 /* groups */, 16 /* shards */, 3 /* voters */)
+		const spoiledMax = 30
 		spoiled := 0
 		f.mu.Lock()
 		f.spoil = func(encoded []byte) []byte {
@@ -53,7 +54,8 @@ func TestAnInvalidOperationIsRetriedRarelyAndReported(t *testing.T) {
 					plan.Operations[i].Body, isSpoiled = change, true
 				}
 			}
-			if !isSpoiled {
+			// Without a pause between proposals, virtual time would stand still until the fault ends.
+			if !isSpoiled || spoiled > spoiledMax {
 				return encoded
 			}
 			spoiled++
@@ -81,8 +83,8 @@ func TestAnInvalidOperationIsRetriedRarelyAndReported(t *testing.T) {
 			t.Errorf("got the warnings %q, want one about the drain", lines)
 		}
 		f.mu.Lock()
-		if spoiled > 30 {
-			t.Errorf("the invalid operations were proposed %d times, want at most 30", spoiled)
+		if spoiled > spoiledMax {
+			t.Errorf("the invalid operations were proposed %d times, want at most %d", spoiled, spoiledMax)
 		}
 		f.spoil = nil
 		f.mu.Unlock()
