@@ -17,6 +17,12 @@ func restMutants() []*mutant {
 			killers: by("./"+planner, "TestTheConfigGroupIsDrainedToASingleNewNode"),
 		},
 		{
+			name:    "rest-drain-taken-for-a-cancelled-copy",
+			breaks:  "a drain that is ordered after a cancellation ends",
+			changes: in(planner+"/queue_replicas.go", "\tslices.SortStableFunc(needs, cancelledLast)\n", ""),
+			killers: by("./"+planner, "TestADrainEndsAlthoughMoreReplicasAreCancelled"),
+		},
+		{
 			name:    "rest-learner-votes-without-data",
 			breaks:  "no plan costs a group a good copy",
 			changes: in(planner+"/plan_spread.go", "if p.mayVote(learner) {", "if p.isLive(learner.Node) {"),

@@ -50,3 +50,16 @@ func TestARecoveredGroupThatIsDeletedIsNotAskedForItsShards(t *testing.T) {
 	w.mustOrder(topology.RemoveGroup{Group: 3}, topology.Set{Name: topology.SettingReplicas, Number: 1}, topology.ResumeMoves{})
 	w.mustReachGoals()
 }
+
+func TestADrainEndsAlthoughMoreReplicasAreCancelled(t *testing.T) {
+	w := newPlainWorld(t, 6, "a", 3 /* replicas */, 1 /* groups */)
+	w.copies.stepsMin = 5
+	drained := w.members[2][0].Node
+	w.mustOrder(topology.Set{Name: topology.SettingReplicas, Number: 5}, topology.CancelAllMoves{}, topology.DrainNode{Node: drained})
+	for range 100 {
+		w.step(worldStep)
+	}
+	if g, _ := w.state.Group(2); topology.HasMember(g, drained) {
+		t.Errorf("the members are %s, want none on node %d", topology.MembersText(g.Members), drained)
+	}
+}

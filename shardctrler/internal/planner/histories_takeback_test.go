@@ -50,6 +50,11 @@ func (w *wideWorld) checkTakeBack() {
 	if !w.takeBack(next) {
 		return
 	}
+	if _, isRemoval := next.order.(topology.RemoveGroup); isRemoval && len(topology.ServingGroups(w.state)) < len(topology.ServingGroups(before)) {
+		// The group is gone already, so a new one takes its place.
+		add, _ := AddGroupsCommand(w.state, w.observe(), 1, 0)
+		w.mustOrder(add)
+	}
 	w.mustOrder(topology.Set{Name: topology.SettingGroups, Number: topology.Choose[uint64](before.Policy.AutoGroups, 1, 0)})
 	// What is copied until the planner's operations arrive counts as done.
 	for range 3 {

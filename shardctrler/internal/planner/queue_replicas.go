@@ -137,7 +137,8 @@ func (q *replicaQueue) currentMembers(g topology.Group) (topology.ObservedGroup,
 	return observed, false
 }
 
-// needsOf returns a Copy for each voter that a group lacks or must replace, the most urgent first.
+// needsOf returns a Copy for each voter that a group lacks or must replace, the most urgent first. Cancelled ones come
+// last. Otherwise the learner of a drain would be taken for one of those, and be removed and added forever.
 func (q *replicaQueue) needsOf(g *queuedGroup) (needs []Copy) {
 	missing := int(q.state.Policy.Replicas) - len(g.kept)
 	if missing <= 0 {
@@ -153,14 +154,17 @@ func (q *replicaQueue) needsOf(g *queuedGroup) (needs []Copy) {
 			drains = append(drains, Copy{Urgency: UrgencyDrain, Wait: cancelledIf(q.state.Holds.CancelsDrain(m.Node))})
 		}
 	}
-	slices.SortFunc(drains, func(a, b Copy) int { return cmp.Compare(a.Wait, b.Wait) })
+	cancelledLast := func(a, b Copy) int { return cmp.Compare(a.Wait, b.Wait) }
+	slices.SortFunc(drains, cancelledLast)
 	drains = drains[:min(len(drains), missing)]
 	shortage := Copy{Urgency: UrgencyRepair, CopiesLeft: working}
 	if hasLostNone := len(g.kept)+len(drains) == len(g.voters); hasLostNone && len(g.voters) >= safeReplicas {
 		// An operator has raised the number of replicas.
 		shortage = Copy{Urgency: UrgencyOrder, Wait: cancelledIf(q.state.Holds.CancelsMoreReplicas)}
 	}
-	return append(slices.Repeat([]Copy{shortage}, missing-len(drains)), drains...)
+	needs = append(slices.Repeat([]Copy{shortage}, missing-len(drains)), drains...)
+	slices.SortStableFunc(needs, cancelledLast)
+	return needs
 }
 
 // safeReplicas is the number of voters with which a group survives the loss of a node.
