@@ -82,6 +82,11 @@ const (
 	//   - sets of integers in ascending order
 	//   - the setting notify-keyspace-events, and notifications of writes
 	//   - virtual etcds that compact themselves, or have another limit on the operations of a transaction
+	//   - groups of ten members, so that one of nine replicas can be replaced
+	//   - new nodes that take the name of a lost node
+	//   - orders that cancel the moves and new replicas that they overrule
+	//   - relief of a hot group or node while other shards move
+	//   - the setting copy-min-rate
 	Level8 = 8
 )
 
