@@ -103,7 +103,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "copies-ignore-free-disk-space",
 			breaks:  "no copy fills a disk beyond the limit",
-			changes: in("shardctrler/internal/planner/planner.go", "view.nodeUse(node).roomNow() >= view.bytesOf(group)", "true"),
+			changes: in("shardctrler/internal/planner/planner.go", "view.nodeUse(node).roomNow() >= max(1, view.bytesOf(group))", "true"),
 			killers: by("./shardctrler/internal/planner", "TestAZoneIsAway"),
 		},
 		{

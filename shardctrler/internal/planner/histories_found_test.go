@@ -63,3 +63,29 @@ func TestADrainEndsAlthoughMoreReplicasAreCancelled(t *testing.T) {
 		t.Errorf("the members are %s, want none on node %d", topology.MembersText(g.Members), drained)
 	}
 }
+
+func TestADiskAtItsReserveGetsNoEmptyReplica(t *testing.T) {
+	w := newPlainWorld(t, 4, "a", 3 /* replicas */, 1 /* groups */)
+	clear(w.shardBytes)
+	g, _ := w.state.Group(2)
+	disk := &w.hardware(w.freeNodes(g)[0]).Disk
+	disk.Free = disk.Reserve
+	w.stop(g.Members[0].Node)
+	w.finish()
+}
+
+// A group's share depends on its nodes, and the replicas follow the sizes of the groups. That must not pass a shard around.
+func TestBalancingBySizeLeavesAGroupItsOnlyShard(t *testing.T) {
+	w := newPlainWorld(t, 3, "a", 3 /* replicas */, 3 /* groups */)
+	order := moveRange(1, 31, 2)
+	order.Shards = append([]topology.Reassigned{{Shard: 0, To: 3}}, order.Shards...)
+	w.mustOrder(order)
+	w.rest()
+	w.mustOrder(topology.OrderMove{Shard: 0})
+	p := newPlanner(w.state, w.observe())
+	d := p.newShardBalancer()
+	d.serving[0].target, d.serving[1].target, d.serving[2].target = 31, 0.5, 1
+	if p.keepLastShards(d); len(d.balance(32)) > 0 {
+		t.Error("the only shard of a group moves to an empty group")
+	}
+}

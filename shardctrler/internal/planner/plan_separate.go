@@ -89,12 +89,9 @@ func (view *clusterView) placeGroupPerShard() topology.Rebalance {
 	return b
 }
 
-// keepLastShards applies if each shard has its own group. It then stops the shardBalancer from taking a group's only
-// shard. The shardBalancer redistributes shards among groups.
+// keepLastShards stops the shardBalancer from taking a group's only shard. That makes no two groups more equal, and a
+// large shard would go back and forth between groups as their shares change.
 func (view *clusterView) keepLastShards(d *shardBalancer) {
-	if len(d.serving) < len(view.state.Shards) {
-		return
-	}
 	for _, group := range d.serving {
 		if view.groupUse(group.id).shardCount == 1 {
 			group.shards = nil

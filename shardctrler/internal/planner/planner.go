@@ -131,7 +131,7 @@ func (view *clusterView) hasRoom(node raft.NodeID, group raft.GroupID) bool {
 	if group == raft.ConfigGroup {
 		return true
 	}
-	return view.hasReported(node) && view.nodeUse(node).roomNow() >= view.bytesOf(group)
+	return view.hasReported(node) && view.nodeUse(node).roomNow() >= max(1, view.bytesOf(group))
 }
 
 func (p *planner) warn(format string, args ...any) {
