@@ -22,6 +22,17 @@ type movePace struct {
 	followers func(raft.GroupID) []raft.NodeID
 	// group is Server.group.
 	group func(raft.GroupID) *group
+	// writeRate is Options.WriteRate.
+	writeRate func() int64
+}
+
+// storingStage returns the stage in which the node stores pages. They do not pass the throttle for compactions. So the
+// minimum rate does not apply while that is on, or the pages would deepen level 0 until the store blocks all writes.
+func (m movePace) storingStage() pace.Stage {
+	if m.writeRate != nil && m.writeRate() > 0 {
+		return pace.NotACopy
+	}
+	return pace.StoringShard
 }
 
 // isPaced reports whether a response is background work. The changes that follow the first copy are not: the source
@@ -49,11 +60,11 @@ func (m movePace) rate(id raft.GroupID) int64 {
 	if m.pacer == nil {
 		return 0
 	}
-	return int64(m.pacer.CopyLimit(pace.StoringShard, m.followers(id)...)) / int64(pace.Write(1))
+	return int64(m.pacer.CopyLimit(m.storingStage(), m.followers(id)...)) / int64(pace.Write(1))
 }
 
 // isBelowMinRate reports whether the node stores shards more slowly than the setting copy-min-rate asks.
-func (m movePace) isBelowMinRate() bool { return m.pacer.IsBelowMinRate(pace.StoringShard) }
+func (m movePace) isBelowMinRate() bool { return m.pacer.IsBelowMinRate(m.storingStage()) }
 
 // fixedCost returns moveCost for the first page of a move, and otherwise 0.
 func fixedCost(q *flotillav1.PullRequest) pace.Cost {
@@ -76,7 +87,7 @@ func (m movePace) afterReceiving(ctx context.Context, q *flotillav1.PullRequest,
 	switch {
 	case !m.isPaced(q, r):
 	case !r.GetFrozen():
-		_ = m.pacer.SpendOnCopy(ctx, pace.StoringShard, pace.Write(moves.ResponseBytes(r))+fixedCost(q), m.followers(raft.GroupID(q.GetToGroup()))...)
+		_ = m.pacer.SpendOnCopy(ctx, m.storingStage(), pace.Write(moves.ResponseBytes(r))+fixedCost(q), m.followers(raft.GroupID(q.GetToGroup()))...)
 	case m.isServed(q): // The page is only compared with the stored copy.
 		_ = m.pacer.SpendOnCopy(ctx, pace.Checking, pace.Stream(moves.ResponseBytes(r)))
 	}

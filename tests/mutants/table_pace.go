@@ -35,6 +35,12 @@ func paceMutants() []*mutant {
 			killers: by(pace, "TestCopiesKeepTheirMinimumRate"),
 		},
 		{
+			name:    "hurried-moves-outrun-compactions",
+			breaks:  "copy-min-rate does not apply while compactions are behind",
+			changes: in("shardkv/move_pace.go", "m.writeRate() > 0", "m.writeRate() < 0"),
+			killers: by("./shardkv", "TestTheMinimumRateYieldsToCompactions"),
+		},
+		{
 			name:    "pace-takes-a-slow-disk-for-a-busy-one",
 			breaks:  "a disk that is always slow does not slow copies down",
 			changes: in("internal/base/pace/controller.go", "slowSyncFactor*c.usualSync+syncSlack", "syncSlack"),

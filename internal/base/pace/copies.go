@@ -13,8 +13,8 @@ type Stage int
 
 // Each stage has its own floor, so a node that takes part in several stages keeps the minimum rate in each.
 const (
-	// notACopy is all other background work.
-	notACopy Stage = iota
+	// NotACopy is all other background work. It has no floor of its own.
+	NotACopy Stage = iota
 	// Checking is the reading of data for a digest or a comparison, before or after it is copied.
 	Checking
 	// SendingShard is the work of a move at the source's leader.
@@ -41,7 +41,7 @@ type copyFloors struct {
 // that the others do not delay it.
 func (f *copyFloors) rate(stage Stage) Rate {
 	switch stage {
-	case notACopy:
+	case NotACopy:
 		return 0
 	case SendingReplica:
 		return Rate(Stream(1)) * Rate(f.bytesPerSecond)

@@ -47,3 +47,38 @@ func TestACopyBelowItsMinimumRateDoesNotYieldToClients(t *testing.T) {
 		}
 	}
 }
+
+func TestACopyBelowItsMinimumRateKeepsItsOtherLimits(t *testing.T) {
+	for name, test := range map[string]struct {
+		limit     func(*farCopy)
+		chunksMax int
+	}{
+		"a pause":     {func(c *farCopy) { c.target.IsHeld = true }, 0},
+		"a full disk": {func(c *farCopy) { c.target.FullDisks = "n1" }, 0},
+		"memory":      {func(c *farCopy) { *c.window.nodeBytes += nodeWindowBytesMax }, 1},
+	} {
+		c := newFarCopy()
+		c.target.IsBelowMinRate, c.target.PacedRate = true, 1<<40
+		c.run(2 * time.Second)
+		test.limit(c)
+		c.run(time.Second)
+		if got := c.run(time.Second).chunks; got > test.chunksMax {
+			t.Errorf("%s: the log has up to %d chunks, want %d at most", name, got, test.chunksMax)
+		}
+	}
+}
+
+// A turn may end with a whole page, so a copy can be ahead of the rate by one and a half pages.
+func TestShortPagesKeepTheCopyRate(t *testing.T) {
+	const rate, seconds = 64 << 10, 60
+	for _, valueBytes := range []int{1000, PageBytesDefault/2 - 100, PageBytesDefault} {
+		c := newFarCopy()
+		c.roundTrip = time.Millisecond
+		item := slices.Concat([]byte{'k', 1, 'a', 1}, binary.AppendUvarint(nil, uint64(valueBytes)), make([]byte, valueBytes))
+		wireform.SetItems(&c.page, &machine.CopyPage{Packed: item})
+		c.node.SetRate(rate)
+		if got := c.run(seconds * time.Second).bytes; got < rate*seconds*9/10 || got > rate*seconds+PageBytesDefault*3/2 {
+			t.Errorf("pages of %d bytes: %d bytes are copied, want about %d", valueBytes, got, rate*seconds)
+		}
+	}
+}
