@@ -114,6 +114,14 @@ func wrapClosedError(err error, name string) error {
 	return closedError{err, name}
 }
 
+// IfInterrupted adds to an error in which state the cluster is left, if ctx has ended.
+func IfInterrupted(ctx context.Context, err error, state string) error {
+	if err == nil || ctx.Err() == nil {
+		return err
+	}
+	return fmt.Errorf("%w; %s", err, state)
+}
+
 // openAll opens all groups after a restore. Clients may change keys as soon as a group opens. So all groups first
 // record that the restore is complete, which keeps a retry from starting over.
 func (l *Loader) openAll(ctx context.Context, m *shardmap.Map) error {
@@ -191,18 +199,19 @@ func Abandon(ctx context.Context, name string, cluster Cluster) error {
 			return err
 		}
 	}
+	const halfDone = "the cluster may still be closed, and may have lost keys: run the command again"
 	restored, err := l.decideAbandon(ctx, m)
 	switch {
 	case restored:
 		if err := l.openAll(ctx, m); err != nil {
-			return err
+			return IfInterrupted(ctx, err, "nothing was deleted, but the cluster may still be closed: run the command again")
 		}
 		return fmt.Errorf("nothing was deleted: backup %s is completely restored, and the cluster serves it", name)
 	case err != nil && !errors.Is(err, ErrRefused):
-		return err
+		return IfInterrupted(ctx, err, halfDone)
 	}
 	if _, err := l.StepAll(ctx, m, flotillav1.CloseRequest_OPEN_CLEARED); err != nil {
-		return err
+		return IfInterrupted(ctx, err, halfDone)
 	}
 	if err != nil {
 		return fmt.Errorf("the cluster serves, but it still has keys: %w", err)

@@ -23,6 +23,9 @@ const (
 	pollEvery = 5 * time.Millisecond
 )
 
+// mayBeClosedText is the state after an interruption of the last steps.
+const mayBeClosedText = "the cluster may not be open: run the command again"
+
 // Finish switches over from a source to the cluster, while FromServer runs in another process. If sourceStopped is
 // true, it changes nothing at the source, and also works if the source does not answer.
 func (im *Import) Finish(ctx context.Context, source remote.Server, sourceStopped bool) (err error) {
@@ -70,7 +73,7 @@ func (im *Import) noImportError(ctx context.Context) error {
 // finishAgain completes a Finish that was interrupted after it had sealed the import.
 func (im *Import) finishAgain(ctx context.Context, source remote.Server, positions []position, sourceStopped bool) error {
 	if err := im.open(ctx); err != nil || sourceStopped {
-		return err
+		return backup.IfInterrupted(ctx, err, mayBeClosedText)
 	}
 	masters, err := dialMasters(ctx, source)
 	defer closeMasters(masters)

@@ -33,10 +33,10 @@ func (im *Import) finishStopped(ctx context.Context, source remote.Server, posit
 	if err != nil {
 		return fmt.Errorf("%w. Nothing was changed", err)
 	}
-	if err := im.seal(ctx); err != nil {
-		return err
+	if err = im.seal(ctx); err == nil {
+		err = im.open(ctx)
 	}
-	return im.open(ctx)
+	return backup.IfInterrupted(ctx, err, mayBeClosedText)
 }
 
 // awaitStopped waits until the cluster has all writes of masters that answer. It fails if they take further ones.

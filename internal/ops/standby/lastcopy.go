@@ -53,7 +53,7 @@ func AbandonStandby(ctx context.Context, name string, cluster backup.Cluster, o 
 		}
 		// Fence off the follower, which could otherwise open some groups while others are being cleared.
 		if _, err := backup.CloseTarget(ctx, cluster, name, flotillav1.Closure_FOLLOW, clockAtStart); err != nil {
-			return err
+			return backup.IfInterrupted(ctx, err, "nothing was deleted, but the follower may have ended")
 		}
 	}
 	return backup.Abandon(ctx, name, cluster)

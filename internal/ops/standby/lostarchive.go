@@ -82,6 +82,9 @@ func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult
 	if state.primary != "" {
 		r.Last = &backup.Record{ClusterID: f.primaryID, Cut: state.time()}
 	}
+	defer func() {
+		err = backup.IfInterrupted(ctx, err, "the standby may open at any time: run flotilla take-over again")
+	}()
 	isOpen := state.primary == ""
 	if !complete {
 		if err := f.announceUsersChoice(ctx, state); err != nil {

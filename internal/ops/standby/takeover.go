@@ -341,7 +341,7 @@ func awaitFreeze(ctx context.Context, repo *repository.Repository, last *backup.
 			reason = "the primary still serves. Run flotilla freeze there"
 		}
 		if err := tick.Sleep(ctx, backup.PollInterval); err != nil {
-			return nil, err
+			return nil, fmt.Errorf("%w; nothing was changed, because %v yet", err, ErrNotFrozen)
 		}
 	}
 	return nil, fmt.Errorf("%w after %v: %s, or use --accept-loss if the primary is lost",

@@ -58,11 +58,14 @@ func Thaw(ctx context.Context, cluster backup.Cluster, o ThawOptions) error {
 	if o.AcceptLoss {
 		// Clear any note of a finished export, at the locations that can be reached.
 		_, _ = t.revokeEverywhere(ctx)
-	} else if err := t.excludeSuccessors(ctx); err != nil {
+	} else if err := t.excludeSuccessors(ctx); err != nil && ctx.Err() != nil {
+		return backup.IfInterrupted(ctx, err, "the cluster stays frozen: run the command again")
+	} else if err != nil {
 		return fmt.Errorf("%w. The cluster stays frozen, so that only one side takes writes. If you are sure that "+
 			"no successor is in use, add --accept-loss", err)
 	}
-	return t.stepFrozen(ctx, flotillav1.CloseRequest_THAW)
+	err = t.stepFrozen(ctx, flotillav1.CloseRequest_THAW)
+	return backup.IfInterrupted(ctx, err, "some groups may still be frozen: run the command again")
 }
 
 // thaw is one run of Thaw.

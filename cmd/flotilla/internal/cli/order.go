@@ -98,8 +98,9 @@ func AsWait(g *Globals, command *cobra.Command) *cobra.Command {
 		if err := CheckNotNegative("--timeout", timeout); err != nil {
 			return err
 		}
+		parent := c.Context()
 		// The context has no deadline, because calls would then take it for their own time limit.
-		ctx, interrupt := context.WithCancel(c.Context())
+		ctx, interrupt := context.WithCancel(parent)
 		defer interrupt()
 		if timeout > 0 {
 			defer time.AfterFunc(timeout, interrupt).Stop()
@@ -109,12 +110,21 @@ func AsWait(g *Globals, command *cobra.Command) *cobra.Command {
 		switch {
 		case err == nil:
 			return g.Order.finish(c, true /* wait */, 0 /* timeout */)
-		case timeout > 0 && ctx.Err() != nil:
-			return g.Order.End(err)
+		case ctx.Err() != nil && parent.Err() == nil:
+			return g.Order.End(withTimeout(err, timeout))
 		}
 		return err
 	}
 	return WithOrderJSON(g, command)
+}
+
+// withTimeout names the timeout in an error that it has caused, unless that says already that a wait was given up.
+func withTimeout(err error, timeout time.Duration) error {
+	const gaveUp = "stopped waiting"
+	if strings.Contains(err.Error(), gaveUp) {
+		return err
+	}
+	return fmt.Errorf("%s after %v: %w", gaveUp, timeout, err)
 }
 
 // WithOrderJSON adds -o json to a command whose RunE sets the state of g.Order, unless the order is refused.
