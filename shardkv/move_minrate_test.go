@@ -2,10 +2,10 @@ package shardkv
 
 import (
 	"testing"
-	"testing/synctest"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/pace"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -13,7 +13,7 @@ import (
 func TestTheMinimumRateYieldsToCompactions(t *testing.T) {
 	const minRate = 1 << 40
 	for writeRate, wantHurried := range map[int64]bool{0: true, 1 << 20: false} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			m := movePace{
 				pacer:     pace.New(),
 				followers: func(raft.GroupID) []raft.NodeID { return nil },

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -111,20 +112,15 @@ func AsWait(g *Globals, command *cobra.Command) *cobra.Command {
 		case err == nil:
 			return g.Order.finish(c, true /* wait */, 0 /* timeout */)
 		case ctx.Err() != nil && parent.Err() == nil:
-			return g.Order.End(withTimeout(err, timeout))
+			// A wait that has recorded its end says by itself that it gave up, unless it was cut off during a call.
+			if g.Order.State == "" || errors.Is(err, context.Canceled) {
+				err = fmt.Errorf("stopped waiting after %v: %w", timeout, err)
+			}
+			return g.Order.End(err)
 		}
 		return err
 	}
 	return WithOrderJSON(g, command)
-}
-
-// withTimeout names the timeout in an error that it has caused, unless that says already that a wait was given up.
-func withTimeout(err error, timeout time.Duration) error {
-	const gaveUp = "stopped waiting"
-	if strings.Contains(err.Error(), gaveUp) {
-		return err
-	}
-	return fmt.Errorf("%s after %v: %w", gaveUp, timeout, err)
 }
 
 // WithOrderJSON adds -o json to a command whose RunE sets the state of g.Order, unless the order is refused.
