@@ -147,7 +147,7 @@ func (d *draft) recordServedShards(group raft.GroupID, claims []Claim) {
 	case len(owners) == 0:
 	case d.Has(protocol.Level2) && g.Leaving && len(ServingGroups(&d.State)) > 0:
 		// A leaving group must pass the shards on, or it could never be removed.
-		d.rebalanceFrom(owners, reason+", and is being removed")
+		d.rebalance(owners, reason+", and is being removed", true /* isRemoval */)
 	default:
 		d.addConfig(reason, owners, config.Pinned)
 	}

@@ -127,7 +127,7 @@ func (d *draft) addGroups(c AddGroups) (Added, error) {
 		added.Groups = append(added.Groups, d.createGroup(g, false /* initial */))
 	}
 	reason := fmt.Sprintf("an operator adds %d groups", len(c.Groups))
-	d.rebalance(reason)
+	d.rebalance(d.ownersForNewConfig(), reason, false /* isRemoval */)
 	added.Config = d.Config().Num
 	for _, id := range added.Groups {
 		g, _ := d.Group(id)
@@ -153,25 +153,22 @@ func (d *draft) removeGroup(c RemoveGroup) (Left, error) {
 	g.Leaving = true
 	d.putGroup(g)
 	reason := fmt.Sprintf("an operator removes group %d", c.Group)
-	d.rebalance(reason)
+	d.rebalance(d.ownersForNewConfig(), reason, true /* isRemoval */)
 	d.addEvent("remove-group", SubjectGroup(c.Group), fmt.Sprintf("%s: its %d shards go to others", reason, len(d.ShardsOf(c.Group))))
 	return Left{Config: d.Config().Num}, nil
 }
 
 // rebalance makes a config in which each group that is not being removed has an equal share of the shards, with the
-// fewest moves. Shards that are pinned to a group that leaves are no longer pinned. From feature level 8 on, the removal
-// of a group with shards moves only those that it serves, to the groups that have the fewest.
-func (d *draft) rebalance(reason string) { d.rebalanceFrom(d.ownersForNewConfig(), reason) }
-
-// rebalanceFrom is like rebalance, but starts from the given owners instead of those in the config.
-func (d *draft) rebalanceFrom(owners []raft.GroupID, reason string) {
+// fewest moves from the given owners. Shards that are pinned to a group that leaves are no longer pinned. From feature
+// level 8 on, a removal moves only the shards that the removed group serves, to the groups that have the fewest.
+func (d *draft) rebalance(owners []raft.GroupID, reason string, isRemoval bool) {
 	groups, before := ServingGroups(&d.State), Owners(&d.State)
 	owners = d.earlierPins.fallBack(&d.State, owners, groups)
 	pinned := slices.DeleteFunc(slices.Clone(d.Config().Pinned), func(s shardmap.ShardID) bool {
 		return !slices.Contains(groups, owners[s])
 	})
 	staying := pinned
-	if isRemoval := len(shardsOfGroups(owners, groups)) < len(owners); isRemoval && d.Has(protocol.Level8) {
+	if isRemoval && d.Has(protocol.Level8) {
 		owners = OwnersInPlace(&d.State, owners, groups)
 		staying = shardsOfGroups(owners, groups)
 	}
