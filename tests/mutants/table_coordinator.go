@@ -107,6 +107,12 @@ func coordinatorMutants() []*mutant {
 			killers: by("./shardctrler/internal/planner", "TestAZoneIsAway"),
 		},
 		{
+			name:    "undone-growth-forgets-nodes-that-are-down",
+			breaks:  "a drain removes no groups that the cluster needs when its nodes that are down return",
+			changes: in("shardctrler/internal/planner/plan_undo.go", "u.need.withAllNodesUp()", "u.need"),
+			killers: by("./shardctrler/internal/planner", "TestADrainRemovesNoGroupsThatASilentNodeNeeds"),
+		},
+		{
 			name:    "undone-growth-is-finished-first",
 			breaks:  "a shard stays where it is if the group that it was to move to is removed",
 			changes: in("shardctrler/internal/topology/rebalance.go", "serverRemains && !ownerRemains", "serverRemains && !ownerRemains && false"),

@@ -57,6 +57,13 @@ func (d demand) belowLevel6() demand {
 	return d
 }
 
+// withAllNodesUp returns the demand after the nodes that are down have returned, with as many cores as the others have.
+func (d demand) withAllNodesUp() demand {
+	d.cores += d.cores * float64(d.downNodes) / float64(d.nodes)
+	d.nodes, d.downNodes = d.nodes+d.downNodes, 0
+	return d
+}
+
 // demand collects the inputs that determine the number of groups.
 func (view *clusterView) demand() demand {
 	d := demand{nodes: len(view.liveCandidates), shards: len(view.state.Shards), bytes: view.bytes}

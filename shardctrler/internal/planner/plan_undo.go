@@ -35,7 +35,8 @@ func (u undoStep) drainsUnfilledGroup() bool {
 }
 
 // undoGrowth removes groups if some are unfilled, and reports whether it has planned that. Of the numbers of groups that
-// suit the demand, it takes the one that leaves the most data where it is.
+// suit the demand, it takes the one that leaves the most data where it is. That number must still suit if the nodes that
+// are down return.
 func (u undoStep) undoGrowth() bool {
 	if len(u.unfilledGroups()) == 0 || !u.allHaveLeaders() || !u.knowsAllSizes() {
 		return false
@@ -48,7 +49,7 @@ func (u undoStep) undoGrowth() bool {
 		if count > 0 {
 			remaining = slices.DeleteFunc(remaining, func(id raft.GroupID) bool { return id == order[count-1] })
 		}
-		if !u.suits(len(remaining)) {
+		if !u.suits(u.need, len(remaining)) || !u.suits(u.need.withAllNodesUp(), len(remaining)) {
 			continue
 		}
 		if weight := u.weightInPlace(remaining, totalWeight/float64(len(remaining))); weight > bestWeight {
@@ -67,11 +68,11 @@ func (u undoStep) knowsAllSizes() bool {
 }
 
 // suits reports whether the planner would keep the given number of groups.
-func (u undoStep) suits(groups int) bool {
-	if u.needsGroupPerShard(u.need, groups) {
-		return groups == u.need.shards
+func (u undoStep) suits(need demand, groups int) bool {
+	if u.needsGroupPerShard(need, groups) {
+		return groups == need.shards
 	}
-	return u.need.wantedGroups(groups, int(u.state.Policy.Groups)) == groups
+	return need.wantedGroups(groups, int(u.state.Policy.Groups)) == groups
 }
 
 // weightInPlace returns the weight of the replicas that need no copy if these groups remain, each with the given share.
@@ -101,7 +102,7 @@ func (u undoStep) undoRemoval() bool {
 		}
 	}
 	groups := len(topology.ServingGroups(u.state)) + len(kept)
-	if len(kept) == 0 || !u.suits(groups) {
+	if len(kept) == 0 || !u.suits(u.need, groups) {
 		return false
 	}
 	u.add(b, "%v can use %d groups: %d are no longer removed, and keep %s", u.need, groups, len(kept), u.shardsText(b.Shards))

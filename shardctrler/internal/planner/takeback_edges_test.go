@@ -1,0 +1,69 @@
+package planner
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+)
+
+// growingFleet returns a fleet whose new groups have just begun to get their shards, and the order that drains its new nodes.
+func growingFleet(t *testing.T, oldNodes, newNodes int) (f *timedFleet, takeBack func()) {
+	policy := topology.Init{Shards: 256, Replicas: 3, Groups: 4, AutoGroups: true, Level: protocol.Level8}
+	f = withTime(newFleet(t, policy, gb, machines(oldNodes, "abc", 2, 200*gb)))
+	takeBack = joinAndDrain(machines(newNodes, "abc", 2, 200*gb))(f)
+	for !slices.ContainsFunc(f.state.Moves, topology.MayYield) {
+		f.tick()
+	}
+	return f, takeBack
+}
+
+func TestADrainRemovesNoGroupsThatASilentNodeNeeds(t *testing.T) {
+	f, _ := growingFleet(t, 6, 6)
+	isSilent := func(n topology.Node) bool { return n.ID == 1 || n.ID == 4 }
+	f.silence(time.Second, isSilent)
+	f.mustOrder(topology.DrainNodes{Nodes: []raft.NodeID{12}})
+	f.run(2)
+	last := f.state.LastGroup
+	f.silence(0, isSilent)
+	f.run(2000)
+	if f.state.LastGroup != last {
+		t.Errorf("%d groups were added again when the nodes had returned", f.state.LastGroup-last)
+	}
+}
+
+func TestAShardReturnsIfItsRemovedGroupGetsItAfterAll(t *testing.T) {
+	f, takeBack := growingFleet(t, 3, 3)
+	takeBack()
+	f.commit(f.observe(), Plan(f.state, f.observe()))
+	late := f.state.MovesUnderWay()
+	for _, m := range late {
+		if !m.Cancel {
+			t.Fatalf("move %d is not cancelled", m.ID)
+		}
+		f.report([]topology.Command{topology.ReportMove{Move: m.ID, State: topology.MoveDone, Bytes: -1}})
+	}
+	f.run(2000)
+	for _, m := range late {
+		if _, exists := f.state.Group(m.To); exists || f.state.Shards[m.Shard].Group != m.From {
+			t.Errorf("shard %d is in group %d, want %d; group %d still exists: %v", m.Shard, f.state.Shards[m.Shard].Group, m.From, m.To, exists)
+		}
+	}
+}
+
+func TestTheRemovalOfAnEmptyGroupMovesNoShard(t *testing.T) {
+	f := withTime(newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 4, Level: protocol.Level8}, gb, machines(4, "a", 2, 200*gb)))
+	// The groups then have equal sizes, but unequal numbers of shards.
+	f.shardBytes[0] = gb / 4
+	f.settle()
+	before := topology.Owners(f.state)
+	takeBack := addGroupsAndRemove(1)(f)
+	f.mustOrder(topology.CancelAllMoves{})
+	takeBack()
+	if owners := topology.Owners(f.state); !slices.Equal(owners, before) {
+		t.Errorf("the owners are %v, want %v", owners, before)
+	}
+}
