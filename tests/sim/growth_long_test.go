@@ -20,6 +20,12 @@ func TestLongGroupsComeAndGoWhileNodesCrash(t *testing.T) {
 	}
 }
 
+func TestLongAGrowthIsTakenBackWhileNodesCrash(t *testing.T) {
+	for seed := range uint64(20) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { growAndTakeBack(t, *firstFlag+seed) })
+	}
+}
+
 // TestLongALargeCluster adds and loses nodes with unequal disks, grows the data, takes a zone down and
 // overloads a shard. After each change the cluster must stabilize, keep free space on every disk, and tolerate
 // the loss of any zone.
