@@ -97,7 +97,7 @@ func encodeIdleGoals(histories []planner.GoalHistory) *flotillav1.IdleGoals {
 }
 
 func decodeIdleGoals(all *flotillav1.IdleGoals) (histories []planner.GoalHistory) {
-	for _, g := range all.GetGoals()[:min(len(all.GetGoals()), planner.IdleGoalsMax)] {
+	for _, g := range all.GetGoals() {
 		h := planner.GoalHistory{GoalKey: planner.GoalKey{Kind: planner.GoalKind(g.Kind), ID: g.Id},
 			Idle: time.Duration(g.IdleMs) * time.Millisecond, Busy: time.Duration(g.BusyMs) * time.Millisecond,
 			Assumed: time.Duration(g.AssumedMs) * time.Millisecond, Closest: g.Closest, Distance: g.Distance, Position: g.Position, Restarts: int(g.Restarts)}

@@ -21,7 +21,7 @@ const (
 	GoalRecovery GoalKind = iota
 	// GoalBirth is that a new group exists.
 	GoalBirth
-	// GoalIntact is that a group has no damaged replica.
+	// GoalIntact is that a group has no damaged replica on a node that runs.
 	GoalIntact
 	// GoalReplicas is that a group has the right voters, and no learner.
 	GoalReplicas
@@ -78,11 +78,19 @@ func UnmetGoals(s *topology.State, o topology.Observed, now time.Time) []Goal {
 		hasMoves[goal.From], hasMoves[goal.Group] = true, true
 	}
 	isRecovering, lost := recoveringGroups(s), lostNodes(s, o, now)
+	// A replica on a node that is down cannot be repaired. Its replacement is a GoalReplicas, once that is due.
+	isRepairable := func(m topology.ObservedMember) bool {
+		if !m.Damaged {
+			return false
+		}
+		n, _ := topology.NodeOf(s, m.Node)
+		return n.State != shardmap.NodeDown
+	}
 	for _, g := range s.Groups {
 		add := func(kind GoalKind, work string) {
 			goals = append(goals, Goal{GoalKey: GoalKey{kind, uint64(g.ID)}, Group: g.ID, work: work, distance: 1})
 		}
-		if observed, _ := topology.ObservedGroupOf(&o, g.ID); hasDamage(observed) {
+		if observed, _ := topology.ObservedGroupOf(&o, g.ID); slices.ContainsFunc(observed.Members, isRepairable) {
 			add(GoalIntact, "the repair of damage in")
 		}
 		switch {

@@ -151,6 +151,8 @@ func (r *stallReview) causeOf(goal Goal, restarts int) phrase.Text {
 	case goal.Kind == GoalReplicas && silent >= 0 && len(learners) > 0 && r.view.mayVote(learners...):
 		// The voters that would remain have no majority without it.
 		return phrase.New("it waits for %s", WaitOf(Copy{Wait: WaitsForNode, WaitNode: voters[silent].Node}))
+	case goal.Kind == GoalIntact:
+		return phrase.New("no data arrives at the damaged replica: check the disk of its node")
 	case goal.Kind != GoalReplicas && len(r.State.Doubts) > 0:
 		return phrase.New("the shards of the recovered groups are not all accounted for")
 	}

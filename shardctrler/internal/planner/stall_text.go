@@ -23,12 +23,14 @@ type Stall struct {
 // StallWarnings describes stalls, which must be sorted by kind and ID. Those with the same work and cause share a line.
 func StallWarnings(stalls []Stall, names phrase.Names) (lines []string) {
 	var alike [][]Stall
-	omitted := 0
+	lineOf, omitted := make(map[[2]string]int), 0
 	for _, s := range stalls {
-		switch i := slices.IndexFunc(alike, func(a []Stall) bool { return a[0].work == s.work && a[0].Cause.String() == s.Cause.String() }); {
-		case i >= 0:
+		key := [2]string{s.work, s.Cause.String()}
+		switch i, isKnown := lineOf[key]; {
+		case isKnown:
 			alike[i] = append(alike[i], s)
 		case len(alike) < stallWarningsMax:
+			lineOf[key] = len(alike)
 			alike = append(alike, []Stall{s})
 		default:
 			omitted++

@@ -26,6 +26,9 @@ const (
 	restartsMax = 3
 	// IdleGoalsMax limits the result of StallWatch.IdleGoals. One goal is enough for a warning.
 	IdleGoalsMax = 64
+	// inheritedCopiesMax and inheritedTimeMax limit what a watch accepts from another node for each goal.
+	inheritedCopiesMax = 32
+	inheritedTimeMax   = 365 * 24 * time.Hour
 )
 
 // StallWatch finds the goals that make no progress; see [UnmetGoals]. Its results are only shown, and no decision depends
@@ -260,9 +263,13 @@ func (h *GoalHistory) recordCopies(in StallInput, goal Goal) (hasAdvanced bool) 
 		}
 		now := CopyHistory{Target: uint64(goal.Group), Attempt: uint64(goal.Move), Lag: -1}
 		byMove := func(m topology.ObservedImport, id topology.OperationID) int { return cmp.Compare(m.Move, id) }
-		// After the first copy, the count of bytes may fall without a failure.
 		if i, ok := slices.BinarySearchFunc(in.Observed.Imports, goal.Move, byMove); ok && !in.Working[goal.Move] {
 			now.Bytes = in.Observed.Imports[i].ReceivedBytes
+		}
+		hasFallen := func(c CopyHistory) bool { return c.Attempt == now.Attempt && now.Bytes < c.Bytes }
+		if slices.Contains(in.Observed.Ending, goal.Move) && slices.ContainsFunc(h.Copies, hasFallen) {
+			// After the first copy, the count falls if clients delete keys. That is no restart.
+			now.Bytes = 0
 		}
 		return h.recordCopy(now) || (in.Working[goal.Move] && h.Restarts <= restartsMax)
 	case GoalReplicas, GoalIntact:
@@ -328,11 +335,15 @@ func (w *StallWatch) IdleGoals() (idle []GoalHistory) {
 	return idle
 }
 
-// ResumeStallWatch returns a watch that continues from what IdleGoals returned at the given time.
+// ResumeStallWatch returns a watch that continues from what IdleGoals returned at the given time. That comes from
+// another node, so it is not trusted to be in range.
 func ResumeStallWatch(idle []GoalHistory, at time.Time) StallWatch {
 	w := StallWatch{goals: make(map[GoalKey]*watchedGoal)}
-	for _, h := range idle {
-		h.Copies = slices.Clone(h.Copies)
+	inRange := func(d time.Duration) time.Duration { return min(max(0, d), inheritedTimeMax) }
+	for _, h := range idle[:min(len(idle), IdleGoalsMax)] {
+		h.Idle, h.Busy, h.Assumed = inRange(h.Idle), inRange(h.Busy), inRange(h.Assumed)
+		h.Restarts = min(max(0, h.Restarts), restartsMax+1)
+		h.Copies = slices.Clone(h.Copies[:min(len(h.Copies), inheritedCopiesMax)])
 		w.goals[h.GoalKey] = &watchedGoal{history: h, seenAt: at}
 	}
 	return w
