@@ -8,6 +8,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -151,11 +152,16 @@ func (j *judge) checkTransactions() {
 	}
 }
 
-// checkStalledCopies warns if replicas are being copied, but make no progress. Leaders of the config group report stalls
-// themselves, but up to release 0.7.0 only those of moves and operations.
+// checkStalledCopies warns if replicas are being copied, but make no progress. It stands in for a leader of the config
+// group of release 0.7.0 or earlier. Later ones report such stalls themselves, and know better what is none.
 func (j *judge) checkStalledCopies() {
-	if slices.ContainsFunc(j.concerns, func(c Concern) bool { return c.Kind == concern.Stalled && c.Move == 0 }) {
-		return
+	for _, g := range j.status.GetGroups() {
+		isRecentLeader := func(n *flotillav1.NodeStatus) bool {
+			return n.Node.GetId() == g.LeaderNode && n.Protocol >= protocol.Level8
+		}
+		if g.Id == uint64(raft.ConfigGroup) && slices.ContainsFunc(j.status.GetNodes(), isRecentLeader) {
+			return
+		}
 	}
 	p := j.status.GetProgress()
 	if idle := milliseconds(p.GetIdleMs()); p.GetReplicasLeft() > 0 && idle >= stalledAfter {
