@@ -76,8 +76,11 @@ func AsOrder(g *Globals, command *cobra.Command, waitsUntil string) *cobra.Comma
 	timeout := flags.Duration("timeout", 0, "with --wait, give up after this time (0 means never)")
 	wait := flags.Bool("wait", false, "return only when "+waitsUntil+"; fail if that is undone or cannot be reached")
 	command.RunE = func(c *cobra.Command, args []string) error {
-		if *timeout < 0 || (*timeout > 0 && !*wait) {
-			return Usagef("--timeout %v: want a positive duration, together with --wait", *timeout)
+		if err := CheckNotNegative("--timeout", *timeout); err != nil {
+			return err
+		}
+		if *timeout > 0 && !*wait {
+			return Usagef("--timeout limits the wait for the goal, so it works only together with --wait")
 		}
 		if err := give(c, args); err != nil {
 			return err
