@@ -62,13 +62,26 @@ func stallWarning(alike []Stall) phrase.Text {
 	case first.Kind == GoalShard:
 		subject = idsSubject("shard", ids)
 	case len(first.Lost) > 0:
-		subject = phrase.New("%s after the loss of %s", subject, idsSubject("node", nodes))
+		subject = phrase.New("%s after the loss of %s", subject, namedNodes(nodes))
 	case len(first.Drained) > 0:
-		subject = phrase.New("%s from %s", subject, idsSubject("node", nodes))
+		subject = phrase.New("%s from %s", subject, namedNodes(nodes))
 	}
 	cause := first.Cause
 	if cause.String() == "" {
 		cause = phrase.New("the cause is not known: see `flotilla events`, and please report this")
 	}
 	return phrase.New("%s %s has made no progress for %d min: %s", first.work, subject, int(idle.Minutes()), cause)
+}
+
+// namedNodes lists nodes so that each is shown with its name. There must be at least one.
+func namedNodes(nodes []raft.NodeID) phrase.Text {
+	const shownMax = 5
+	list := phrase.New("node %d", nodes[0])
+	for _, id := range nodes[1:min(len(nodes), shownMax)] {
+		list = phrase.New("%s, node %d", list, id)
+	}
+	if len(nodes) > shownMax {
+		return phrase.New("%s and %d more", list, len(nodes)-shownMax)
+	}
+	return list
 }

@@ -259,3 +259,12 @@ func TestStallWarningsAreBounded(t *testing.T) {
 		t.Errorf("got %d warnings: %q", len(lines), lines)
 	}
 }
+
+func TestAStallWarningNamesItsNodes(t *testing.T) {
+	goal := Goal{GoalKey: GoalKey{GoalReplicas, 2}, work: "the drain of", Drained: []raft.NodeID{1, 2, 3, 4, 5, 6, 7}}
+	names := func(id uint64) string { return string(rune('a' + id - 1)) }
+	got := StallWarnings([]Stall{{Goal: goal, Idle: StallAfter}}, names)[0]
+	if want := "from node 1 (a), node 2 (b), node 3 (c), node 4 (d), node 5 (e) and 2 more has"; !strings.Contains(got, want) {
+		t.Errorf("got %q, want it to contain %q", got, want)
+	}
+}
