@@ -165,5 +165,19 @@ func TestALostZoneIsRepairedAtTheAnnouncedTime(t *testing.T) {
 			t.Errorf("the repair has ended %v after its time", late)
 		}
 		r.checkKeys()
+
+		// No node is free for the config group, so it keeps its dead voters until an operator removes them.
+		time.Sleep(4 * time.Minute)
+		concerns := fmt.Sprint(report.Judge(c.Status(), time.Now()).Concerns)
+		if !strings.Contains(concerns, "flotilla node remove") || strings.Contains(concerns, "no progress") {
+			t.Errorf("the status does not advise a removal, or warns of a stall:\n%s", concerns)
+		}
+		for _, id := range ids {
+			_, err := c.ClusterClient(0).ChangeCluster(t.Context(), &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_RemoveNode{RemoveNode: id}})
+			mustSucceed(t, err)
+		}
+		r.awaitLeft(ids, 1 /* firstGroup */, 3)
+		c.Kill(0)
+		r.checkKeys()
 	})
 }

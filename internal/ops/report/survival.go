@@ -277,6 +277,9 @@ func (c *statusIndex) remedy(g *flotillav1.GroupStatus, missingNodes int) string
 		return "every replica is damaged: keep all data directories, and wait until they have repaired each other"
 	case len(maintained) > 0:
 		return fmt.Sprintf("start %s again; a node in maintenance is not replaced", joinNames(slices.Concat(maintained, down)))
+	case missingNodes > 0 && len(down) > 0 && c.shrinksByRemoval(g):
+		return fmt.Sprintf("start %s again, or %s; `flotilla node remove` takes a node that is lost for good out of the group",
+			joinNames(down), CountWithNoun(missingNodes, "new node"))
 	case missingNodes > 0 && len(down) > 0:
 		return fmt.Sprintf("start %s again, or %s", joinNames(down), CountWithNoun(missingNodes, "new node"))
 	case missingNodes > 0:
@@ -295,6 +298,12 @@ func (c *statusIndex) remedy(g *flotillav1.GroupStatus, missingNodes int) string
 		return fmt.Sprintf("wait until the replica on %s has caught up", joinNames(behind))
 	}
 	return "wait until other nodes have the copies"
+}
+
+// shrinksByRemoval reports whether a group is the config group, and the nodes that are up would be enough for it and for
+// all other groups. It keeps its dead voters until their nodes are removed.
+func (c *statusIndex) shrinksByRemoval(g *flotillav1.GroupStatus) bool {
+	return g.Id == uint64(raft.ConfigGroup) && g.LeaderNode != 0 && c.upCount >= max(configReplicas, int(c.status.Replicas))
 }
 
 // weakZone is a zone whose loss may stop a group.

@@ -73,6 +73,12 @@ func TestSurvival(t *testing.T) {
 			[]string{"groups 1-3 have 2 of 3 copies, and another node failure may stop requests: start node 3 (c) again, or wait until other nodes have the copies"}},
 		"one of five is down": {clusterOf(5, "up", "up", "up", "up", "down"), "survives 1 more node failure: groups 1-3 have 4 of 5 copies",
 			[]string{"groups 1-3 have 4 of 5 copies: start node 5 (e) again, or 1 new node"}},
+		"only the config group lacks nodes": {changed(clusterOf(3, "up", "up", "up", "down", "down"), func(s *flotillav1.ClusterStatus) {
+			s.Groups = s.Groups[:2]
+			s.Groups[1].Replicas = s.Groups[1].Replicas[:3]
+		}), "survives no further node failure: group 1 has 3 of 5 copies",
+			[]string{"group 1 has 3 of 5 copies, and another node failure may stop requests: start node 4 (d) and node 5 (e) again, or 2 new nodes; " +
+				"`flotilla node remove` takes a node that is lost for good out of the group"}},
 		"a majority is down":          {clusterOf(3, "up", "down", "down"), "at least one group has lost its majority: groups 1-3 have 1 of 3 copies", nil},
 		"drained, with a place to go": {changed(clusterOf(3, "up", "up", "draining"), addNode("up")), "survives 1 more node failure", nil},
 		"drained, without one": {clusterOf(3, "up", "up", "draining"), "survives no further node failure: groups 1-3 have 2 of 3 copies",
