@@ -255,10 +255,14 @@ const fullReplicas = 9
 
 // remedy tells the operator how a group gets its missing copies.
 func (c *statusIndex) remedy(g *flotillav1.GroupStatus, missingNodes int) string {
-	var down, maintained, behind, damaged, repairTimes []string
+	var down, maintained, behind, damaged, draining, repairTimes []string
 	for _, r := range g.Replicas {
 		switch node := c.nodes[r.NodeId]; {
-		case r.Role == "learner" || c.isHealthy(g, r):
+		case r.Role == "learner":
+		case c.isHealthy(g, r):
+			if node.GetState() == "draining" {
+				draining = append(draining, NodeText(c.status, r.NodeId))
+			}
 		case node.GetState() == "down" && c.inMaintenance[r.NodeId]:
 			maintained = append(maintained, NodeText(c.status, r.NodeId))
 		case node.GetState() == "down":
@@ -282,6 +286,9 @@ func (c *statusIndex) remedy(g *flotillav1.GroupStatus, missingNodes int) string
 			joinNames(down), CountWithNoun(missingNodes, "new node"))
 	case missingNodes > 0 && len(down) > 0:
 		return fmt.Sprintf("start %s again, or %s", joinNames(down), CountWithNoun(missingNodes, "new node"))
+	case missingNodes > 0 && len(draining) > 0:
+		return fmt.Sprintf("start %s, or undrain %s; a replica that has to move still serves, but is not counted",
+			CountWithNoun(missingNodes, "new node"), joinNames(draining))
 	case missingNodes > 0:
 		return "start " + CountWithNoun(missingNodes, "new node")
 	case len(down) > 0 && c.status.Replicas == fullReplicas && c.status.Level < protocol.Level8:

@@ -82,7 +82,7 @@ func TestSurvival(t *testing.T) {
 		"a majority is down":          {clusterOf(3, "up", "down", "down"), "at least one group has lost its majority: groups 1-3 have 1 of 3 copies", nil},
 		"drained, with a place to go": {changed(clusterOf(3, "up", "up", "draining"), addNode("up")), "survives 1 more node failure", nil},
 		"drained, without one": {clusterOf(3, "up", "up", "draining"), "survives no further node failure: groups 1-3 have 2 of 3 copies",
-			[]string{"groups 1-3 have 2 of 3 copies: start 1 new node"}},
+			[]string{"groups 1-3 have 2 of 3 copies: start 1 new node, or undrain node 3 (c); a replica that has to move still serves, but is not counted"}},
 		"a replica with a cut log": {changed(clusterOf(3, "up", "up", "up"), changeReplica(func(r *flotillav1.ReplicaStatus) { r.Suspect = true })),
 			"survives no further node failure: group 2 has 2 of 3 copies",
 			[]string{"group 2 has 2 of 3 copies, and another node failure may stop requests: wait until the replica on node 3 (c) has caught up"}},
