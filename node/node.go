@@ -145,6 +145,7 @@ func Start(options Options) (*Node, error) {
 	}
 	n.life.run(n.clockWatch.Run)
 	n.life.run(n.pacer.Run)
+	n.life.run(n.stores.anchor.Watch)
 	n.life.running.Go(func() {
 		n.memory.Follow(n.life.ctx, n.admission, func() error { return n.identity.announce(n.gossip.Gossip, n.meta) })
 	})
@@ -201,6 +202,7 @@ func (n *Node) open() error {
 	if err != nil {
 		return err
 	}
+	n.stores.anchor.SetOwner(identity.RandomID)
 	n.archives = archives.New(identity.Archives, n.identity.saveArchives)
 	if lastMap, err := shardctrler.DecodeMap(identity.LastNodes); err == nil {
 		if err := n.levels.Prepare(lastMap.Level); err != nil {

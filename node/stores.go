@@ -32,6 +32,7 @@ import (
 type stores struct {
 	cache     *pebble.Cache
 	diskSpace *diskspace.Disk
+	anchor    *datadir.Anchor
 	// log stores the Raft logs of all groups and the node's identity.
 	log *logstore.Store
 	// states stores the data of all state machines.
@@ -58,7 +59,8 @@ func (n *Node) openStores(filesMax int) error {
 	}
 	baseFS := n.env.disk()
 	s.diskSpace = diskspace.Open(baseFS, n.options.DataDir, n.logger)
-	fs := s.diskSpace.Space().FS(baseFS)
+	s.anchor = datadir.NewAnchor(n.options.DataDir, n.fail)
+	fs := s.diskSpace.Space().FS(s.anchor.FS(baseFS))
 	s.logDamaged = make(chan struct{}, 1)
 	var err error
 	s.log, err = logstore.Open(logstore.Options{

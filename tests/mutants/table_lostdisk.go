@@ -14,6 +14,12 @@ func lostDiskMutants() []*mutant {
 			killers: by(topology, "TestANameIsTakenOnlyFromALostNode"),
 		},
 		{
+			name:    "late-mount-is-overwritten",
+			breaks:  "a node changes no store of a volume that is mounted over its data directory",
+			changes: in("internal/base/datadir/anchor.go", "if owner == nil {", "if owner == nil || dir != \"\" {"),
+			killers: by("./internal/base/datadir", "TestAnAnchorRefusesToChangeAnotherNodesFiles"),
+		},
+		{
 			name:    "replaced-node-is-removed-with-its-replicas",
 			breaks:  "a replaced node may return as long as a group has a replica on it",
 			changes: in(rules, "ReplicasAt(s, n.ID) == 0", "ReplicasAt(s, n.ID) >= 0"),

@@ -3,10 +3,16 @@
 package process
 
 import (
+	"errors"
 	"fmt"
+	"hash/crc32"
+	"io/fs"
+	"maps"
 	"net/http"
 	"os"
+	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
@@ -66,4 +72,65 @@ func TestAnEmptyDiskUnderTheOldName(t *testing.T) {
 			t.Fatalf("key%d has the value %q (%v)", i, item.Value, err)
 		}
 	}
+}
+
+// TestALateMountIsNotOverwritten puts the old directory at the path of its successor, once while that waits for its name,
+// and once after it has joined. It needs processes, because a store that has failed never releases its locks.
+func TestALateMountIsNotOverwritten(t *testing.T) {
+	t.Parallel()
+	c := processes.Bootstrap(t, 3, cluster.Shape{Shards: 16, Groups: 4})
+	mountPoint := c.Nodes[2].DataDir
+	mountLate := func(awaitSuccessor func()) {
+		volume, hidden := filepath.Join(t.TempDir(), "volume"), filepath.Join(t.TempDir(), "hidden")
+		c.Kill(2)
+		if err := os.Rename(mountPoint, volume); err != nil {
+			t.Fatal(err)
+		}
+		before := storeChecksums(t, volume)
+		c.Start(2)
+		awaitSuccessor()
+		successor := c.Process(2)
+		successor.Signal(syscall.SIGSTOP) // A mount is one step.
+		if err := errors.Join(os.Rename(mountPoint, hidden), os.Rename(volume, mountPoint)); err != nil {
+			t.Fatal(err)
+		}
+		successor.Signal(syscall.SIGCONT)
+		if code := successor.WaitExit(wait.Deadline); code != 1 || !successor.HasPrinted("has the data of another node now") {
+			t.Errorf("the node exits with %d, want 1 and the reason:\n%s", code, successor.Tail(10))
+		}
+		if after := storeChecksums(t, mountPoint); !maps.Equal(before, after) {
+			t.Fatalf("the volume had the files\n%v\nand now has\n%v", before, after)
+		}
+		c.Kill(2)
+	}
+
+	mountLate(func() { c.Process(2).WaitLine("the new node waits for replace-after", wait.Deadline) })
+	c.Start(2)
+	c.WaitReady(2)
+	c.MustRun("status", "--check", "--wait", "2m")
+	c.MustVerify()
+
+	c.SetSetting("replace-after", "2s")
+	mountLate(func() {
+		c.WaitReady(2)
+		c.MustRun("status", "--check", "--wait", "2m")
+	})
+}
+
+// storeChecksums returns the checksums of all files in the stores of a data directory.
+func storeChecksums(t *testing.T, dir string) map[string]uint32 {
+	t.Helper()
+	sums := make(map[string]uint32)
+	err := fs.WalkDir(os.DirFS(dir), ".", func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() || filepath.Dir(path) == "." {
+			return err
+		}
+		content, err := os.ReadFile(filepath.Join(dir, path))
+		sums[path] = crc32.ChecksumIEEE(content)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return sums
 }

@@ -3,6 +3,7 @@
 //
 // It lists all names that they use there (Layout), and refuses a new directory in which one is taken.
 // It refuses two stores that do not belong together, and those with a history that the cluster has lost.
-// It also tells a damaged log which entries the state has already
+// An Anchor keeps a running node out of a directory that is mounted over its own.
+// The package also tells a damaged log which entries the state has already
 // applied, so that the log can drop them.
 package datadir

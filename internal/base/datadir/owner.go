@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"errors"
 	"fmt"
 	"path/filepath"
 	"strings"
@@ -15,6 +16,8 @@ import (
 // the replica IDs happen to match, and otherwise delete it as a leftover. Releases before 0.5.0 ignore the file.
 const ownerPrefix = "OWNER-"
 
+var errOtherOwner = errors.New("belong to different nodes")
+
 // CheckOwner reports whether a state directory is marked as belonging to randomID. It returns an error if it belongs to
 // another node. randomID is empty if the log is new.
 func CheckOwner(fs vfs.FS, dir, randomID string) (isMarked bool, err error) {
@@ -28,8 +31,7 @@ func CheckOwner(fs vfs.FS, dir, randomID string) (isMarked bool, err error) {
 			return false, fmt.Errorf("%s has the data of a node, but the directory log beside it is empty: mount it or "+
 				"put it back. If it is permanently lost, remove the node from the cluster, and then use a new data dir", dir)
 		default:
-			return false, fmt.Errorf("%s and the directory log beside it belong to different nodes: "+
-				"check the mounts, or put the right one back", dir)
+			return false, fmt.Errorf("%s and the directory log beside it %w: check the mounts, or put the right one back", dir, errOtherOwner)
 		}
 	}
 	return isMarked, err
