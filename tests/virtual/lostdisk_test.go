@@ -414,13 +414,13 @@ func TestTwoNewNodesWithOneName(t *testing.T) {
 
 // Scaling down stops a pod, so whichever node runs there must be empty by then.
 func TestScalingDownEmptiesAPodThatChangesItsDisk(t *testing.T) {
-	withLostDisks(t, []string{"pod-0", "pod-1", "pod-2", "pod-3"}, func(d *lostDisks) {
+	withLostDisks(t, []string{"pod-0", "pod-1", "pod-2", "pod-3", "pod-4"}, func(d *lostDisks) {
 		hasReplicas := func(id uint64) bool {
 			return slices.ContainsFunc(d.Map().Groups, func(g *flotillav1.Group) bool {
 				return slices.ContainsFunc(g.Members, func(m *flotillav1.GroupMember) bool { return m.NodeId == id })
 			})
 		}
-		first, oldDir := d.ID(3), ""
+		other, first, oldDir := d.ID(4), d.ID(3), ""
 		var emptied []uint64
 		scaler := admin.Scaler{Cluster: d.commands(), Name: "pod", KeepCount: 3, Out: io.Discard, Stderr: io.Discard,
 			Confirm: func(report.Order) error { return nil },
@@ -430,14 +430,19 @@ func TestScalingDownEmptiesAPodThatChangesItsDisk(t *testing.T) {
 					d.WaitReady(3)
 				}
 				wait.For(d.t, "the node is empty", func() bool { return !hasReplicas(id) })
+				if slices.Contains(emptied, id) {
+					return fmt.Errorf("node %d is emptied again", id)
+				}
 				emptied = append(emptied, id)
 				return nil
 			}}
 		mustSucceed(d.t, scaler.Prepare(d.t.Context()))
-		if want := []uint64{first, d.ID(3)}; !slices.Equal(emptied, want) {
+		if want := []uint64{other, first, d.ID(3)}; !slices.Equal(emptied, want) {
 			d.t.Errorf("the nodes %v were emptied, want %v", emptied, want)
 		}
 		d.Stop(3)
+		d.Stop(4)
+		emptied = nil // Finish waits for each node once more.
 		mustSucceed(d.t, scaler.Finish(d.t.Context()))
 		d.waitForNodes("pod-0 up", "pod-1 up", "pod-2 up")
 	})

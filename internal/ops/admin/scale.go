@@ -97,13 +97,14 @@ func (s *Scaler) undrainKept(ctx context.Context) (others []*flotillav1.Node, m 
 
 // Prepare drains the nodes that are not kept, and waits until they have no replicas.
 func (s *Scaler) Prepare(ctx context.Context) error {
+	var emptied []uint64
 	others, m, err := s.undrainKept(ctx)
 	for err == nil {
 		if err := s.empty(ctx, others, m); err != nil {
 			return err
 		}
 		// If a pod has lost its disk meanwhile, a new node has its name, and may have received replicas.
-		emptied := orderWithout(others).LeavingNodes
+		emptied = append(emptied, orderWithout(others).LeavingNodes...)
 		others, m, err = s.undrainKept(ctx)
 		others = slices.DeleteFunc(others, func(n *flotillav1.Node) bool { return slices.Contains(emptied, n.Id) })
 		if len(others) == 0 {
