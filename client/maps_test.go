@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 func TestAnOutdatedMapIsRefreshedAtAnotherNode(t *testing.T) {
@@ -127,4 +128,14 @@ func testMapWatch(t *testing.T, o Options) *mapWatch {
 	dialer := newClusterDialer(o, nil)
 	t.Cleanup(dialer.connector.Close)
 	return newMapWatch(o, dialer)
+}
+
+func TestTheRunningNodeIsExpectedAtASharedAddress(t *testing.T) {
+	up, down := shardmap.Node{ID: 3, Addr: "a:1", State: shardmap.NodeUp}, shardmap.Node{ID: 4, Addr: "a:1", State: shardmap.NodeDown}
+	for _, nodes := range [][]shardmap.Node{{up, down}, {down, up}} {
+		w := &mapWatch{current: &shardmap.Map{Nodes: nodes}}
+		if got := w.target("a:1").Node; got != up.ID {
+			t.Errorf("node %d is expected, want %d", got, up.ID)
+		}
+	}
 }

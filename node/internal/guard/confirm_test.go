@@ -63,3 +63,19 @@ func TestOutdatedNodes(t *testing.T) {
 		t.Errorf("the outdated nodes are %q, want only old", got)
 	}
 }
+
+// A node that has taken this node's name is another node, so its answer must not be made up.
+func TestANamesakeIsAskedLikeAnyOtherNode(t *testing.T) {
+	w := newWorld(t, false /* hasTLS */)
+	w.shardMap.Nodes = []shardmap.Node{{ID: 1, Name: "n1.replaced-1", State: shardmap.NodeUp}, {ID: 2, Name: "n1", State: shardmap.NodeUp}}
+	w.publish()
+	want := []string{"n1"} // The world connects to no other node.
+	if got := w.awaitConfirmations(t.Context(), 0 /* revision */); !slices.Equal(got, want) {
+		t.Errorf("the unconfirmed nodes are %q, want %q", got, want)
+	}
+	record := new(v1.AccessRecord)
+	w.addOthers(t.Context(), record, &w.shardMap, new(v1.GetAccessRecordRequest))
+	if !slices.Equal(record.SilentNodes, want) {
+		t.Errorf("the silent nodes are %q, want %q", record.SilentNodes, want)
+	}
+}
