@@ -22,6 +22,8 @@ type removableGroup struct {
 	nodes []*nodeUse
 	// worth is the number of replicas that need no copy if the group stays. It is lower if the group is not filled.
 	worth float64
+	// fullness is the total fullness of the nodes, without the groups that have been chosen so far.
+	fullness float64
 }
 
 // meanGroupWeight returns the mean weight of the serving groups.
@@ -37,29 +39,36 @@ func (view *clusterView) meanGroupWeight() (weight float64) {
 // because removing them saves copies, and then those on the fullest nodes. Groups with pinned shards or replicas stay.
 func (view *clusterView) groupsToRemove(n int) (groups []raft.GroupID) {
 	remaining, removedWeight := view.removableGroups(), make(map[*nodeUse]float64)
-	fullness := func(c removableGroup) (sum float64) {
+	measure := func(c *removableGroup) {
+		c.fullness = 0
 		for _, n := range c.nodes {
-			sum += n.fullness(-removedWeight[n])
+			c.fullness += n.fullness(-removedWeight[n])
 		}
-		return sum
+	}
+	groupsAt := make(map[*nodeUse][]*removableGroup)
+	for _, c := range remaining {
+		measure(c)
+		for _, n := range c.nodes {
+			groupsAt[n] = append(groupsAt[n], c)
+		}
 	}
 	for len(groups) < n && len(remaining) > 0 {
-		best := slices.MaxFunc(remaining, func(a, b removableGroup) int {
-			if a.worth != b.worth {
-				return cmp.Compare(b.worth, a.worth)
-			}
-			return cmp.Or(cmp.Compare(fullness(a), fullness(b)), cmp.Compare(a.id, b.id))
+		best := slices.MaxFunc(remaining, func(a, b *removableGroup) int {
+			return cmp.Or(cmp.Compare(b.worth, a.worth), cmp.Compare(a.fullness, b.fullness), cmp.Compare(a.id, b.id))
 		})
 		for _, n := range best.nodes {
 			removedWeight[n] += view.groupUse(best.id).replicaWeight
+			for _, c := range groupsAt[n] {
+				measure(c)
+			}
 		}
 		groups = append(groups, best.id)
-		remaining = slices.DeleteFunc(remaining, func(c removableGroup) bool { return c.id == best.id })
+		remaining = slices.DeleteFunc(remaining, func(c *removableGroup) bool { return c == best })
 	}
 	return groups
 }
 
-func (view *clusterView) removableGroups() (groups []removableGroup) {
+func (view *clusterView) removableGroups() (groups []*removableGroup) {
 	config, pinned := view.state.Config(), make(map[raft.GroupID]bool)
 	for _, shard := range topology.FixedShards(&view.state.Holds, config.Pinned) {
 		pinned[config.Owners[shard]] = true
@@ -70,7 +79,7 @@ func (view *clusterView) removableGroups() (groups []removableGroup) {
 			continue
 		}
 		filled := min(1, view.groupUse(g.ID).servedWeight/filledWeight)
-		c := removableGroup{id: g.ID, worth: filled * float64(int(view.state.Policy.Replicas)-view.missingReplicas(g))}
+		c := &removableGroup{id: g.ID, worth: filled * float64(int(view.state.Policy.Replicas)-view.missingReplicas(g))}
 		for _, m := range g.Members {
 			if view.keepsReplicas(m.Node) {
 				c.nodes = append(c.nodes, view.nodeUse(m.Node))

@@ -41,18 +41,18 @@ func (u undoStep) undoGrowth() bool {
 	if len(u.unfilledGroups()) == 0 || !u.allHaveLeaders() || !u.knowsAllSizes() {
 		return false
 	}
-	remaining := topology.ServingGroups(u.state)
+	remaining := u.dataInPlace()
 	current := len(remaining)
 	totalWeight, order := u.meanGroupWeight()*float64(current), u.groupsToRemove(current-min(u.need.nodes, u.need.shards))
 	bestCount, bestWeight := 0, -1.0
 	for count := range len(order) + 1 {
 		if count > 0 {
-			remaining = slices.DeleteFunc(remaining, func(id raft.GroupID) bool { return id == order[count-1] })
+			remaining = slices.DeleteFunc(remaining, func(g groupData) bool { return g.id == order[count-1] })
 		}
 		if !u.suits(u.need, len(remaining)) || !u.suits(u.need.withAllNodesUp(), len(remaining)) {
 			continue
 		}
-		if weight := u.weightInPlace(remaining, totalWeight/float64(len(remaining))); weight > bestWeight {
+		if weight := weightInPlace(remaining, totalWeight/float64(len(remaining))); weight > bestWeight {
 			bestCount, bestWeight = count, weight
 		}
 	}
@@ -75,11 +75,25 @@ func (u undoStep) suits(need demand, groups int) bool {
 	return need.wantedGroups(groups, int(u.state.Policy.Groups)) == groups
 }
 
-// weightInPlace returns the weight of the replicas that need no copy if these groups remain, each with the given share.
-func (u undoStep) weightInPlace(groups []raft.GroupID, share float64) (weight float64) {
-	for _, id := range groups {
+// groupData is what a group has now: the weight of its shards, and the number of replicas that it keeps.
+type groupData struct {
+	id               raft.GroupID
+	weight, replicas float64
+}
+
+// dataInPlace returns the data of each serving group. undoGrowth reads that once for each number of groups.
+func (u undoStep) dataInPlace() (groups []groupData) {
+	for _, id := range topology.ServingGroups(u.state) {
 		g, _ := u.state.Group(id)
-		weight += min(share, u.groupUse(id).servedWeight) * float64(int(u.state.Policy.Replicas)-u.missingReplicas(g))
+		groups = append(groups, groupData{id, u.groupUse(id).servedWeight, float64(int(u.state.Policy.Replicas) - u.missingReplicas(g))})
+	}
+	return groups
+}
+
+// weightInPlace returns the weight of the replicas that need no copy if these groups remain, each with the given share.
+func weightInPlace(groups []groupData, share float64) (weight float64) {
+	for _, g := range groups {
+		weight += min(share, g.weight) * g.replicas
 	}
 	return weight
 }

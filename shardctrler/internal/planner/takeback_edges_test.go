@@ -67,3 +67,40 @@ func TestTheRemovalOfAnEmptyGroupMovesNoShard(t *testing.T) {
 		t.Errorf("the owners are %v, want %v", owners, before)
 	}
 }
+
+// BenchmarkUndoneGrowth measures a cluster of 205 nodes and 1,025 groups, of which half are new and are drained again. For the
+// stall watch, all moves have stalled.
+func BenchmarkUndoneGrowth(b *testing.B) {
+	policy := topology.Init{Shards: 16384, Replicas: 3, Groups: 4, AutoGroups: true, Level: protocol.Level8}
+	all := machines(205, "abc", 40 /* cores */, 1000*gb)
+	f := withTime(newFleet(b, policy, 1000*gb, all[:102]))
+	takeBack := joinAndDrain(all[102:])(f)
+	for !slices.ContainsFunc(f.state.Moves, topology.MayYield) {
+		f.tick()
+	}
+	measure := func(name string) {
+		in := StallInput{Now: time.UnixMilli(f.state.Time), State: f.state, Observed: f.observe()}
+		b.Run(name+"/plan", func(b *testing.B) {
+			for b.Loop() {
+				Plan(in.State, in.Observed)
+			}
+		})
+		b.Run(name+"/undo", func(b *testing.B) {
+			for b.Loop() {
+				p := newPlanner(in.State, in.Observed)
+				undoStep{p, p.demand()}.undoGrowth()
+			}
+		})
+		b.Run(name+"/stalls", func(b *testing.B) {
+			var watch StallWatch
+			watch.Update(in)
+			for b.Loop() {
+				in.Now = in.Now.Add(StallAfter)
+				watch.Update(in)
+			}
+		})
+	}
+	measure("growing")
+	takeBack()
+	measure("drained")
+}
