@@ -3,6 +3,7 @@ package planner
 import (
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
@@ -87,5 +88,67 @@ func TestBalancingBySizeLeavesAGroupItsOnlyShard(t *testing.T) {
 	d.serving[0].target, d.serving[1].target, d.serving[2].target = 31, 0.5, 1
 	if p.keepLastShards(d); len(d.balance(32)) > 0 {
 		t.Error("the only shard of a group moves to an empty group")
+	}
+}
+
+func TestASmallDiskGetsNoReplicaThatItWouldPassOn(t *testing.T) {
+	w := newPlainWorld(t, 3, "a", 3 /* replicas */, 8 /* groups */)
+	disk := w.hardware(1).Disk.Total
+	w.join(append(machines(9, "a", 4, disk), machine{"a", 4, disk * 15 / 100})...)
+	for w.step(worldStep) {
+		if n := topology.ReplicasAt(w.state, w.state.LastNode); n > 0 {
+			t.Fatalf("the small disk has %d replicas, want none", n)
+		}
+	}
+}
+
+// newAutoWorld returns a cluster at rest whose planner decides how many groups there are.
+func newAutoWorld(t *testing.T, nodes int, shards uint64, dataBytes int64) *wideWorld {
+	w := newWideWorld(t.Fatalf, 0, worldSpec{nodes: machines(nodes, "a", 4, 1000*gb), dataBytes: dataBytes,
+		init: topology.Init{Level: protocol.Level8, Shards: shards, Replicas: 3, Groups: 1, AutoGroups: true}})
+	w.bringUp()
+	w.rest()
+	w.copies.stepsMin = 12
+	return w
+}
+
+// stepUntilShardsMove lets the planner begin to change the number of groups.
+func (w *wideWorld) stepUntilShardsMove() {
+	for range 100 {
+		if w.step(worldStep); len(w.state.MovingShards()) > 0 {
+			return
+		}
+	}
+	w.fail("no shard moves")
+}
+
+// With the ninth node, each of the 16 shards needs its own group.
+func TestAGrowthIsTakenBackAlthoughItsNodeGotNoReplica(t *testing.T) {
+	w := newAutoWorld(t, 8, 16 /* shards */, gb)
+	w.join(machine{"a", 4, 20 * gb})
+	w.stepUntilShardsMove()
+	w.mustOrder(topology.DrainNode{Node: 9})
+	w.mustReachGoals()
+	if groups := len(topology.ServingGroups(w.state)); groups != 8 {
+		t.Errorf("there are %d groups, want the former 8", groups)
+	}
+}
+
+// Five nodes need ten groups. The nine that are left do not suit them, but need only one more.
+func TestGroupsThatAreBeingRemovedAreKeptBeforeNewOnesAreAdded(t *testing.T) {
+	w := newAutoWorld(t, 3, 64 /* shards */, gb)
+	// These get no replicas, so the end of their drain does not keep any group by itself.
+	w.join(machines(2, "a", 4, 20*gb)...)
+	w.rest()
+	w.mustOrder(topology.DrainNodes{Nodes: []raft.NodeID{4, 5}})
+	w.stepUntilShardsMove()
+	for steps := 0; len(topology.DataGroups(w.state)) == 10 && steps < worldStepsMax; steps++ {
+		w.step(worldStep)
+	}
+	left, last := len(topology.DataGroups(w.state)), w.state.LastGroup
+	w.mustOrder(topology.DrainNodes{Nodes: []raft.NodeID{4, 5}, Back: true})
+	w.mustReachGoals()
+	if added := int(w.state.LastGroup - last); left <= 6 || added != 10-left {
+		t.Errorf("%d groups were left, and %d were added; want more than 6, and 10 in all", left, added)
 	}
 }

@@ -180,7 +180,7 @@ func (p *planner) regroup() bool {
 	}
 	undo := undoStep{p, d}
 	// This does not wait for further nodes, because the growth would go on meanwhile.
-	if want <= current && p.mayBalanceData() && undo.drainsUnfilledGroup() && undo.undoGrowth() {
+	if want <= current && p.mayBalanceData() && (undo.drainsUnfilledGroup() || undo.drainsSinceLastConfig()) && undo.undoGrowth() {
 		return true
 	}
 	switch {
@@ -189,7 +189,7 @@ func (p *planner) regroup() bool {
 	case p.observed.Steady < joinWait:
 		p.regrouping = true
 		return false
-	case undo.undoGrowth() || undo.undoRemoval():
+	case undo.undoGrowth() || undo.undoRemoval(want):
 		return true
 	case want > current && wantsGroupPerShard && p.separateShards(d):
 		return true

@@ -21,10 +21,14 @@ func (p *planner) spreadReplicas() {
 			groupsByNode[m.Node] = append(groupsByNode[m.Node], stable)
 		}
 	}
-	candidates := slices.Clone(p.liveCandidates)
+	sources, targets := slices.Clone(p.liveCandidates), slices.Clone(p.liveCandidates)
 	for p.pendingChanges < changesMax {
-		slices.SortFunc(candidates, func(a, b CandidateNode) int { return cmp.Or(p.compareFullness(b.ID, a.ID), cmp.Compare(a.ID, b.ID)) })
-		if !slices.ContainsFunc(candidates, func(from CandidateNode) bool { return p.moveReplicaAway(from, groupsByNode[from.ID], candidates) }) {
+		slices.SortFunc(sources, func(a, b CandidateNode) int { return cmp.Or(p.compareFullness(b.ID, a.ID), cmp.Compare(a.ID, b.ID)) })
+		// The replica counts too. Otherwise a small, empty disk would take it, and then pass it on to a large one.
+		slices.SortFunc(targets, func(a, b CandidateNode) int {
+			return cmp.Or(cmp.Compare(p.nodeUse(a.ID).fullness(1), p.nodeUse(b.ID).fullness(1)), cmp.Compare(b.ID, a.ID))
+		})
+		if !slices.ContainsFunc(sources, func(from CandidateNode) bool { return p.moveReplicaAway(from, groupsByNode[from.ID], targets) }) {
 			return
 		}
 	}
@@ -36,7 +40,7 @@ func (l *layout) compareFullness(a, b raft.NodeID) int {
 }
 
 // moveReplicaAway plans to move a replica of one of the groups from a node to one of the candidates, and reports
-// whether it found such a move. The candidates must be sorted fullest first.
+// whether it found such a move. The candidates must be sorted best first.
 func (p *planner) moveReplicaAway(from CandidateNode, groups []stableGroup, candidates []CandidateNode) bool {
 	source := p.nodeUse(from.ID)
 	urgent := source.isOverfull()
@@ -45,10 +49,10 @@ func (p *planner) moveReplicaAway(from CandidateNode, groups []stableGroup, cand
 	}
 	// groupsByZone caches, for each zone, the groups whose replica may move into that zone.
 	groupsByZone := make(map[string][]stableGroup)
-	for _, to := range slices.Backward(candidates) {
+	for _, to := range candidates {
 		target := p.nodeUse(to.ID)
 		if !urgent && source.fullness(0) <= (1+deadBand)*target.fullness(0) {
-			break
+			continue
 		}
 		if _, known := groupsByZone[to.Zone]; !known {
 			groupsByZone[to.Zone] = slices.DeleteFunc(slices.Clone(groups), func(stable stableGroup) bool {

@@ -34,6 +34,13 @@ func (u undoStep) drainsUnfilledGroup() bool {
 	})
 }
 
+// drainsSinceLastConfig reports whether a drain has begun since the shards were last assigned. Its node may have caused a
+// growth, even if it has got no replica.
+func (u undoStep) drainsSinceLastConfig() bool {
+	created := u.state.Config().Created
+	return slices.ContainsFunc(u.state.Nodes, func(n topology.Node) bool { return n.State == shardmap.NodeDraining && n.Since > created })
+}
+
 // undoGrowth removes groups if some are unfilled, and reports whether it has planned that. Of the numbers of groups that
 // suit the demand, it takes the one that leaves the most data where it is. That number must still suit if the nodes that
 // are down return.
@@ -99,8 +106,9 @@ func weightInPlace(groups []groupData, share float64) (weight float64) {
 }
 
 // undoRemoval keeps the groups that the planner is removing, with the shards that they still have, if the number of groups
-// then suits the demand. It reports whether it has planned that. Groups that lack a replica are still removed.
-func (u undoStep) undoRemoval() bool {
+// then suits the demand, or is still below the wanted one. It reports whether it has planned that. Groups that lack a
+// replica are still removed.
+func (u undoStep) undoRemoval(want int) bool {
 	config := u.state.Config()
 	// Only from level 8 on does a Rebalance keep a group.
 	if !u.state.Has(protocol.Level8) || !config.Balancing {
@@ -116,7 +124,7 @@ func (u undoStep) undoRemoval() bool {
 		}
 	}
 	groups := len(topology.ServingGroups(u.state)) + len(kept)
-	if len(kept) == 0 || !u.suits(u.need, groups) {
+	if len(kept) == 0 || (groups > want && !u.suits(u.need, groups)) {
 		return false
 	}
 	u.add(b, "%v can use %d groups: %d are no longer removed, and keep %s", u.need, groups, len(kept), u.shardsText(b.Shards))
