@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -18,6 +19,9 @@ func TestTakingBackInAnyWorld(t *testing.T) {
 			w := drawWorld(t.Fatalf, seed)
 			_ = w.order(topology.RaiseLevel{Level: protocol.Level8, Nodes: w.allNodes()})
 			w.finish()
+			if p := newPlanner(w.state, w.observe()); w.state.Policy.AutoGroups && p.demand().outgrowsShards() && len(topology.ServingGroups(w.state)) < len(w.state.Shards) {
+				t.Skip("each shard gets its own group as soon as the disks have room, whichever order follows")
+			}
 			w.rng = rand.New(rand.NewPCG(seed, 4))
 			// Copies must take much longer than operations, or most would end before the planner can stop them.
 			w.copies.stepsMin = 12
@@ -31,18 +35,14 @@ func (w *wideWorld) checkTakeBack() {
 	for _, bytes := range w.storedBytes() {
 		stored += bytes
 	}
-	next := oneOf(w.rng, w.drawGrowth, w.drawGrowth, w.drawDrain, w.drawDrain, w.drawGroupOrder, w.drawShardOrder, w.drawReplicaOrder, w.drawReplicas, w.drawMaintenance)()
-	if next.order != nil && w.order(next.order) != nil {
+	next := oneOf(w.rng, w.drawGrowth, w.drawGrowth, w.drawDrain, w.drawDrain, w.drawGroupOrder, w.drawShardOrder, w.drawReplicaOrder, w.drawReplicas,
+		w.drawMaintenance, w.drawLeaderZone)()
+	if next.order != nil && !w.give(next) {
 		return
 	}
 	evening := int64(0)
 	if _, isAdd := next.order.(topology.AddGroups); isAdd {
-		// The order also gives the old groups equally many shards. Those move there and back, as the manual says.
-		for shard, owner := range topology.Owners(w.state) {
-			if owner <= before.LastGroup && owner != before.Shards[shard].Group {
-				evening += 2 * w.shardBytes[shard] * int64(before.Policy.Replicas)
-			}
-		}
+		evening = w.bytesOfEvening(before.LastGroup)
 	}
 	for range w.rng.IntN(40) {
 		w.step(worldStep)
@@ -54,6 +54,7 @@ func (w *wideWorld) checkTakeBack() {
 		// The group is gone already, so a new one takes its place.
 		add, _ := AddGroupsCommand(w.state, w.observe(), 1, 0)
 		w.mustOrder(add)
+		evening = w.bytesOfEvening(before.LastGroup)
 	}
 	w.mustOrder(topology.Set{Name: topology.SettingGroups, Number: topology.Choose[uint64](before.Policy.AutoGroups, 1, 0)})
 	// What is copied until the planner's operations arrive counts as done.
@@ -71,6 +72,17 @@ func (w *wideWorld) checkTakeBack() {
 	if w.copiedBytes > undoing+undoing/4+stored/10+grain {
 		w.fail("%d MiB are copied, but undoing needs %d of %d MiB\n%s", w.copiedBytes/mb, undoing/mb, stored/mb, w.story())
 	}
+}
+
+// bytesOfEvening returns the price of an order that has just added groups. It also gives the old groups equally many
+// shards. Those move there and back, as the manual says.
+func (w *wideWorld) bytesOfEvening(lastOld raft.GroupID) (bytes int64) {
+	for shard, owner := range topology.Owners(w.state) {
+		if owner <= lastOld && owner != w.state.Shards[shard].Group {
+			bytes += 2 * w.shardBytes[shard] * int64(w.state.Policy.Replicas)
+		}
+	}
+	return bytes
 }
 
 // drawGrowth starts nodes. A drain takes that back.

@@ -29,7 +29,7 @@ var (
 func TestPlansInAnyHistory(t *testing.T) { playHistories(t, *firstHistoryFlag, *historiesFlag) }
 
 func playHistories(t *testing.T, first, count uint64) {
-	applied := make(map[string]int)
+	applied, hasReplicas, nodesMax := make(map[string]int), make(map[uint64]bool), 0
 	for seed := first; seed < first+count; seed++ {
 		h := drawHistory(seed)
 		w, v := h.play()
@@ -37,6 +37,7 @@ func playHistories(t *testing.T, first, count uint64) {
 			for kind, n := range w.applied {
 				applied[kind] += n
 			}
+			hasReplicas[w.init.Replicas], nodesMax = true, max(nodesMax, len(w.allNodes()))
 			continue
 		}
 		if count > 1 {
@@ -50,6 +51,9 @@ func playHistories(t *testing.T, first, count uint64) {
 	}
 	if count < historiesDefault || t.Failed() {
 		return
+	}
+	if len(hasReplicas) < topology.ReplicasMax || nodesMax < worldNodesMax {
+		t.Errorf("the histories have %d numbers of replicas and up to %d nodes, want %d and %d", len(hasReplicas), nodesMax, topology.ReplicasMax, worldNodesMax)
 	}
 	for _, kind := range orderKinds(t) {
 		if applied[kind] == 0 {

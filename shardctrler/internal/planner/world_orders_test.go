@@ -16,11 +16,13 @@ import (
 // givenOrder is an order, and the orders that take it back.
 type givenOrder struct {
 	order topology.Command
-	undo  []topology.Command
+	// further repeats the order for other nodes, if it takes only one.
+	further []topology.Command
+	undo    []topology.Command
 }
 
 func undoneBy(order topology.Command, undo ...topology.Command) givenOrder {
-	return givenOrder{order, undo}
+	return givenOrder{order: order, undo: undo}
 }
 
 // kindOf returns the name of a command's type, or of the setting that it changes.
@@ -70,9 +72,18 @@ func (w *wideWorld) survivesWithout(id raft.NodeID) bool {
 func (w *wideWorld) drawOrder() {
 	next := oneOf(w.rng, w.drawDrain, w.drawDrain, w.drawDrain, w.drawRemoval, w.drawMaintenance, w.drawGroupOrder, w.drawShardOrder, w.drawMoveOrder,
 		w.drawReplicaOrder, w.drawHold, w.drawReplicas, w.drawSetting, w.drawSetting, w.drawRareOrder)()
-	if next.order != nil && w.order(next.order) == nil {
+	if next.order != nil && w.give(next) {
 		w.given = append(w.given, next)
 	}
+}
+
+// give reports whether an order was accepted for any of its nodes.
+func (w *wideWorld) give(o givenOrder) (accepted bool) {
+	accepted = w.order(o.order) == nil
+	for _, c := range o.further {
+		accepted = w.order(c) == nil || accepted
+	}
+	return accepted
 }
 
 // drawSecondThought repeats an order or takes it back. Mostly that is the last one.
@@ -82,7 +93,7 @@ func (w *wideWorld) drawSecondThought() {
 	}
 	earlier := oneOf(w.rng, w.given[len(w.given)-1], w.given[len(w.given)-1], oneOf(w.rng, w.given...))
 	if w.rng.IntN(3) == 0 {
-		_ = w.order(earlier.order) // It may be refused by now.
+		w.give(earlier) // It may be refused by now.
 		return
 	}
 	w.takeBack(earlier)
@@ -116,12 +127,20 @@ func (w *wideWorld) drawDrain() givenOrder {
 
 func (w *wideWorld) drawRemoval() givenOrder {
 	likely := w.nodesWhere(func(n topology.Node) bool { return n.State != shardmap.NodeUp })
-	return undoneBy(topology.RemoveNode{Node: cmp.Or(oneOf(w.rng, likely...), oneOf(w.rng, w.allNodes()...))})
+	next := undoneBy(topology.RemoveNode{Node: cmp.Or(oneOf(w.rng, likely...), oneOf(w.rng, w.allNodes()...))})
+	for _, id := range oneOf(w.rng, nil, someOf(w.rng, likely)) {
+		next.further = append(next.further, topology.RemoveNode{Node: id})
+	}
+	return next
 }
 
 func (w *wideWorld) drawMaintenance() givenOrder {
-	id := oneOf(w.rng, w.allNodes()...)
-	return undoneBy(topology.MaintainNode{Node: id, For: w.drawDuration()}, topology.MaintainNode{Node: id, End: true})
+	var begins, ends []topology.Command
+	for _, id := range someOf(w.rng, w.allNodes()) {
+		begins = append(begins, topology.MaintainNode{Node: id, For: w.drawDuration()})
+		ends = append(ends, topology.MaintainNode{Node: id, End: true})
+	}
+	return givenOrder{order: begins[0], further: begins[1:], undo: ends}
 }
 
 func (w *wideWorld) drawGroupOrder() givenOrder {
@@ -204,7 +223,12 @@ func (w *wideWorld) drawSetting() givenOrder {
 		number(topology.SettingGroups, topology.Choose[uint64](p.AutoGroups, 1, 0), 0, 1),
 		number(topology.SettingBalancing, topology.Choose[uint64](p.Paused, 0, 1), 0, 0, 1),
 		number(topology.SettingReplaceAfter, uint64(topology.ReplaceAfter(p).Milliseconds()), second, 60*second, hour, 365*24*hour),
-		text(topology.SettingLeaderZone, p.LeaderZone, w.drawZone()))
+		w.drawLeaderZone())
+}
+
+func (w *wideWorld) drawLeaderZone() givenOrder {
+	return undoneBy(topology.Set{Name: topology.SettingLeaderZone, Text: w.drawZone()},
+		topology.Set{Name: topology.SettingLeaderZone, Text: w.state.Policy.LeaderZone})
 }
 
 // drawRareOrder recovers a group that has no majority. If there is none, it finishes the upgrade.
