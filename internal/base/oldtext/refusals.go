@@ -43,9 +43,9 @@ var shardNotLost = regexp.MustCompile(`^shard \d+ is not known to be lost`)
 // IsShardNotLost reports whether an order to remake a shard was refused because the shard is not lost.
 func IsShardNotLost(message string) bool { return shardNotLost.MatchString(message) }
 
-// LacksVerifyEvery reports whether a node of release 0.4.0 has refused the setting verify-every.
-func LacksVerifyEvery(message string) bool {
-	return strings.HasPrefix(message, `there is no setting "verify-every"`)
+// LacksSetting reports whether a node has refused a setting because its release does not know it.
+func LacksSetting(message, name string) bool {
+	return strings.HasPrefix(message, `there is no setting "`+name+`"`)
 }
 
 // HasOtherFounders reports whether a node of package rsm has opened a group with another list of founders.

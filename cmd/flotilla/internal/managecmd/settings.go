@@ -83,11 +83,8 @@ and does not wait for the copies that follow from it, unless you use --wait.
 				return err
 			}
 			settings, err := admin.CallSettings(c.Context(), &g.Cluster, flotillav1.SettingsClient.SetSetting, r)
-			if err != nil && oldtext.LacksVerifyEvery(err.Error()) {
-				return verify.ErrTooOld // The node runs release 0.4.0.
-			}
 			if err != nil {
-				return err
+				return explainUnknownSetting(err, r.Name)
 			}
 			fmt.Fprintf(c.OutOrStdout(), "%s is %s\n", r.Name, cli.PlainText(toSettingsJSON(settings)[r.Name]))
 			pursueSetting(g, r.Name, toSettingsJSON(settings)[r.Name])
@@ -96,6 +93,21 @@ and does not wait for the copies that follow from it, unless you use --wait.
 	}
 	cli.AddYesFlag(command)
 	return cli.AsOrder(g, command, "replicas, leaders and groups follow the setting")
+}
+
+// explainUnknownSetting replaces the refusal of an earlier release, which takes a later setting for a typo. It returns
+// other errors unchanged.
+func explainUnknownSetting(err error, name string) error {
+	if !oldtext.LacksSetting(err.Error(), name) {
+		return err
+	}
+	switch name {
+	case "verify-every":
+		return verify.ErrTooOld
+	case "copy-min-rate", "notify-keyspace-events":
+		return fmt.Errorf("%s needs feature level 8: upgrade all nodes to release 0.8.0 or later, and run flotilla upgrade finish", name)
+	}
+	return err
 }
 
 // pursueSetting makes --wait wait for the work that follows from the new value of a setting.
