@@ -152,3 +152,22 @@ func TestGroupsThatAreBeingRemovedAreKeptBeforeNewOnesAreAdded(t *testing.T) {
 		t.Errorf("%d groups were left, and %d were added; want more than 6, and 10 in all", left, added)
 	}
 }
+
+// Nothing holds the move of a recovered group, but a full disk still stops it.
+func TestTheMoveOfARecoveredGroupNamesAFullDisk(t *testing.T) {
+	w := newPlainWorld(t, 3, "a", 3 /* replicas */, 2 /* groups */)
+	w.copies.stepsMin = 12
+	w.mustOrder(topology.OrderMove{Shard: w.state.ShardsOf(3)[0], To: 2})
+	w.stepUntilShardsMove()
+	w.step(worldStep)
+	m := w.members[2][0]
+	disk := &w.hardware(m.Node).Disk
+	disk.Free = disk.Reserve
+	w.mustOrder(topology.RecoverGroup{Group: 2, Node: m.Node, Replica: m.Replica})
+	w.rest()
+	copies := Queue(w.state, w.observe())
+	if len(copies) != 1 || copies[0].Wait != WaitsForDisk || copies[0].WaitNode != m.Node {
+		t.Errorf("the queue is %+v, want a move that waits for the disk of node %d", copies, m.Node)
+	}
+	w.finish()
+}

@@ -63,6 +63,9 @@ func (q *moveQueue) collect() {
 		if m.State == topology.MoveServed {
 			c.Ending = !s.Holds.Pause.IsOn()
 		}
+		if m.Begun && !c.Ending {
+			c.waitFor(q.fullDiskOf(m))
+		}
 		if m.Begun && (s.Unsettled(m.From) || s.Unsettled(m.To)) {
 			// A recovered group stays in doubt until its moves have ended, and the shard may be unserved meanwhile.
 			c.Ending = true
@@ -70,9 +73,6 @@ func (q *moveQueue) collect() {
 		if m.State == topology.MoveOrdered && !m.Begun {
 			// The move gets its room on the disks in the order of the queue.
 			q.addMove(m.To, -c.Bytes)
-		}
-		if m.Begun && !c.Ending {
-			c.waitFor(q.fullDiskOf(m))
 		}
 		if m.Begun && (!c.Ending || m.Cancel) && m.State == topology.MoveOrdered {
 			q.noteReclaimable(&c)
