@@ -55,6 +55,21 @@ func findBuilds(sides []string, binary, baseline string) (builds map[string]buil
 	return builds, nil
 }
 
+// buildWithClient builds the program testdata/NAME with the client of a side.
+func buildWithClient(harness rowHarness, name, side string) (path string, _ error) {
+	dir := filepath.Join(releases.Root(harness), "tests", "peers", "testdata", name)
+	if side == sideBefore {
+		return latestRelease().BuildProgram(harness, dir), nil
+	}
+	path = filepath.Join(harness.TempDir(), name)
+	command := exec.Command("go", "build", "-o", path, ".")
+	command.Dir = dir
+	if out, err := command.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("go build: %w\n%s", err, out)
+	}
+	return path, nil
+}
+
 // unsetCollectorOptions removes values that were meant for the compiler, and would turn off the nodes' own tuning.
 func unsetCollectorOptions() {
 	os.Unsetenv("GOGC")

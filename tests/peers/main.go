@@ -20,7 +20,7 @@
 // The speed of a machine drifts, so runs in turn cannot show a gain of a tenth. The sub-command side-by-side therefore
 // loads two sides at the same time, and compares the CPU time that their servers use for a request.
 //
-//	make bench-sides                               # both tables, in about 12 minutes
+//	make bench-sides                               # both tables, in about 15 minutes
 //	go run . side-by-side -list
 //	go run . side-by-side -rows 'gain-redis-*' -before OLD_BINARY -profiles DIR
 //
@@ -32,8 +32,8 @@
 //     10,000 that exist, and values have 256 bytes. An error or a missing key fails the row.
 //   - The clients run in this process, on a quarter of the cores. All servers share the other cores. If that leaves
 //     less than a core for six servers, as in the rows with 12 nodes on a small machine, all processes share all cores.
-//   - The Redis clients are go-redis. Both sides get the Go client of this source tree, so a change of that client
-//     affects both.
+//   - The Redis clients are go-redis. In the rows gain-* and scale-*, both sides get the Go client of this source
+//     tree, so a change of that client affects both.
 //   - A cluster is created with the groups that its planner would choose. A row begins once the planner has nothing left
 //     to do and the preferred leaders lead. Balancing is off from then on. The tables mark a row during which a leader
 //     changed.
@@ -44,6 +44,16 @@
 //   - The two sides compete for the cores, so their rates are lower than those of a cluster that runs alone.
 //   - The nodes do not inherit GOGC and GOMEMLIMIT.
 //   - Redis Cluster has only masters, which sync each write.
+//
+// The rows txn-* are gains of transactions, on 3 nodes with 4 groups. They differ from the others:
+//
+//   - MGET and MSET use 100,000 keys with values of 100 bytes, and count as one request. A transfer uses two of 10,000
+//     accounts. With skew, one account has 15 % of the uses.
+//   - Each side has the Go client of its own version, in a separate process. The baseline has that of the latest release,
+//     even with -before.
+//   - A call that times out does not fail the row, and does not count as a request. The table shows their number. The Go
+//     client has its default timeout of 10 s. For Redis commands, the errors NOTAPPLIED and UNKNOWN count as timeouts.
+//   - In the rows *-lone, compare the rates. Most of their CPU time is that of idle nodes and of waking threads.
 //
 // Build both binaries with PGO or both without. The time of a failover is measured by a test that takes any binary:
 //

@@ -17,7 +17,6 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
-	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
 // scanSide is the cluster of one build, with the Go client of the same version.
@@ -37,7 +36,7 @@ type scanSide struct {
 
 func (s *scanSide) startAndLoad(ctx context.Context, b build, dir string) error {
 	harness := rowHarness{&s.harness}
-	program, err := buildScanner(harness, s.name)
+	program, err := buildWithClient(harness, "scanner", s.name)
 	if err != nil {
 		return err
 	}
@@ -206,21 +205,6 @@ func (s *scanSide) readBeside(ctx context.Context) (time.Duration, error) {
 		return nil
 	})
 	return p99Of(slices.Concat(latencies...)), err
-}
-
-// buildScanner builds testdata/scanner with the client of a side.
-func buildScanner(harness rowHarness, side string) (path string, _ error) {
-	dir := filepath.Join(releases.Root(harness), "tests", "peers", "testdata", "scanner")
-	if side == sideBefore {
-		return latestRelease().BuildProgram(harness, dir), nil
-	}
-	path = filepath.Join(harness.TempDir(), "scanner")
-	command := exec.Command("go", "build", "-o", path, ".")
-	command.Dir = dir
-	if out, err := command.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("go build: %w\n%s", err, out)
-	}
-	return path, nil
 }
 
 // scanners holds the idle processes of testdata/scanner. Each makes one call at a time.

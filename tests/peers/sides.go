@@ -39,7 +39,7 @@ func runSideBySide(ctx context.Context, args []string) error {
 	flags.IntVar(&o.rounds, "rounds", 3, "the number of rounds of each row; the results are the medians")
 	flags.BoolVar(&o.pins, "pin", true, "run servers and clients on separate cores if there are enough; needs taskset")
 	flags.StringVar(&o.nodeFlags, "node-flags", "", "further `FLAGS` for all Flotilla nodes, separated by spaces")
-	flags.StringVar(&o.profileDir, "profiles", "", "save CPU profiles of the new or large cluster as `DIR`/ROW-NODE.pprof; this costs those nodes some CPU")
+	flags.StringVar(&o.profileDir, "profiles", "", "save CPU profiles as `DIR`/ROW-NODE.pprof, and those of the baseline or of a small cluster as base-ROW-NODE.pprof; this costs some CPU")
 	lists := flags.Bool("list", false, "only list the rows")
 	if err := flags.Parse(args); err != nil {
 		return err
@@ -93,6 +93,12 @@ func (b *testbed) measureRow(ctx context.Context, r sideRow) (_ rowResult, err e
 		return rowResult{}, err
 	}
 	b.logf("%s: the clusters have settled", r.name)
+	clusters := slices.Concat(sides[:]...)
+	if r.clients.kind == transactorClient {
+		if err := inParallel(len(clusters), func(i int) error { return clusters[i].buildTransactor() }); err != nil {
+			return rowResult{}, err
+		}
+	}
 	var loads [2]sideLoad
 	for i, clusters := range sides {
 		for _, c := range clusters {
@@ -105,9 +111,11 @@ func (b *testbed) measureRow(ctx context.Context, r sideRow) (_ rowResult, err e
 			loads[i].servers = append(loads[i].servers, c.servers...)
 		}
 	}
-	clusters := slices.Concat(sides[:]...)
 	layoutsBefore := layoutsOf(clusters)
-	rounds, err := measureTogether(ctx, b.options, loads, func(ctx context.Context) error { return b.saveProfiles(ctx, r.name, sides[1][0]) })
+	rounds, err := measureTogether(ctx, b.options, loads, func(ctx context.Context) error {
+		prefixes := [2]string{"base-" + r.name, r.name}
+		return inParallel(len(sides), func(i int) error { return b.saveProfiles(ctx, prefixes[i], sides[i][0]) })
+	})
 	if err != nil {
 		return rowResult{}, err
 	}
@@ -115,7 +123,7 @@ func (b *testbed) measureRow(ctx context.Context, r sideRow) (_ rowResult, err e
 }
 
 // saveProfiles records a CPU profile of each node for the duration of all rounds, if the options ask for that.
-func (b *testbed) saveProfiles(ctx context.Context, rowName string, c *testCluster) error {
+func (b *testbed) saveProfiles(ctx context.Context, prefix string, c *testCluster) error {
 	o := b.options
 	if o.profileDir == "" || c.nodes == nil {
 		return nil
@@ -125,7 +133,7 @@ func (b *testbed) saveProfiles(ctx context.Context, rowName string, c *testClust
 	}
 	seconds := cmp.Or(o.rounds*int(o.duration)/int(time.Second), 1)
 	return inParallel(len(c.nodes.Nodes), func(i int) error {
-		name := fmt.Sprintf("%s-%s.pprof", rowName, c.nodes.Nodes[i].Name)
+		name := fmt.Sprintf("%s-%s.pprof", prefix, c.nodes.Nodes[i].Name)
 		return saveProfile(ctx, c.nodes.HTTP(i), seconds, filepath.Join(o.profileDir, name))
 	})
 }

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// sideValueBytes is the size of all values.
+	// sideValueBytes is the size of the values, except in the rows of transactions.
 	sideValueBytes = 256
 	// requestTimeout is long, because dozens of nodes may share one core.
 	requestTimeout = time.Minute
@@ -28,6 +28,8 @@ const (
 	plainClient
 	// clusterClient routes by slot. It uses Flotilla's finder port.
 	clusterClient
+	// transactorClient is the Go client of the side's own version, in a process of testdata/transactor.
+	transactorClient
 )
 
 // clients describes the load of one cluster.
@@ -41,17 +43,27 @@ type clients struct {
 	callersEach int
 	// depth is the number of Redis commands that a caller sends together.
 	depth int
+	// keysEach is the number of keys in an MGET or MSET of a plainClient. If it is 0, the commands are GET and SET.
+	keysEach int
+	// workload is the flag of that name of the transactor.
+	workload string
 }
 
 func (c clients) String() string {
 	var text string
 	switch {
+	case c.kind == plainClient && c.count == 1:
+		text = "a Redis connection"
 	case c.kind == plainClient:
 		text = fmt.Sprintf("%d Redis connections", c.count)
 	case c.kind == clusterClient:
 		text = fmt.Sprintf("%d Cluster callers", c.count)
+	case c.count == 1 && c.callersEach == 1:
+		text = "a Go client with one caller"
 	case c.count == 1:
 		text = fmt.Sprintf("a Go client with %d callers", c.callersEach)
+	case c.callersEach > 1:
+		text = fmt.Sprintf("%d Go clients with %d callers each", c.count, c.callersEach)
 	default:
 		text = fmt.Sprintf("%d Go clients", c.count)
 	}
@@ -65,7 +77,7 @@ func (c clients) String() string {
 }
 
 // sender belongs to one caller. It sends a request or a pipeline, and waits for the responses. It returns the number of
-// requests, or an error if any of them has failed.
+// successful requests, and an error if any has failed.
 type sender func(ctx context.Context) (requests int, _ error)
 
 // connect returns a sender for each caller, and a function that closes their clients.
@@ -97,7 +109,11 @@ func (c clients) connect(ctx context.Context, target *testCluster, m mix) (sende
 			conn := redis.NewClient(&redis.Options{Addr: target.nodes.RESP(i % len(target.servers)), Protocol: 2, PoolSize: 1, MaxRetries: -1,
 				DialTimeout: requestTimeout, ReadTimeout: requestTimeout})
 			opened = append(opened, conn)
-			senders = append(senders, redisSender(conn, m, c.depth))
+			if c.keysEach > 0 {
+				senders = append(senders, c.multiKeySender(conn, m))
+			} else {
+				senders = append(senders, redisSender(conn, m, c.depth))
+			}
 		}
 	case clusterClient:
 		shared := newClusterClient(target.slotAddrs, count)
@@ -105,6 +121,12 @@ func (c clients) connect(ctx context.Context, target *testCluster, m mix) (sende
 		for range count {
 			senders = append(senders, redisSender(shared, m, c.depth))
 		}
+	case transactorClient:
+		t, err := c.startTransactor(target)
+		if err != nil {
+			return nil, nil, err
+		}
+		opened, senders = append(opened, t), append(senders, t.readReport)
 	}
 	return senders, closeAll, nil
 }
@@ -166,15 +188,27 @@ func redisSender(r redis.Cmdable, m mix, depth int) sender {
 	}
 }
 
-// writeAllKeys writes the keys that the senders use.
-func writeAllKeys(ctx context.Context, slotAddrs []string) error {
+// keySpace describes the keys that the senders use.
+type keySpace struct{ count, valueBytes int }
+
+// transactionKeys is large enough that pipelines of MSET do not always collide.
+var transactionKeys = keySpace{count: 100_000, valueBytes: 100}
+
+func (s setup) keys() keySpace {
+	if s.isForTransactions {
+		return transactionKeys
+	}
+	return keySpace{count: initialKeysMax, valueBytes: sideValueBytes}
+}
+
+func (k keySpace) writeAll(ctx context.Context, slotAddrs []string) error {
 	const keysPerPipeline = 500
 	r := newClusterClient(slotAddrs, 1 /* callers */)
 	defer r.Close()
-	values, pipeline := newValues(sideValueBytes), r.Pipeline()
-	for i := range initialKeysMax {
+	values, pipeline := newValues(k.valueBytes), r.Pipeline()
+	for i := range k.count {
 		pipeline.Set(ctx, keyName(i), values.next(), 0 /* no expiry */)
-		if pipeline.Len() < keysPerPipeline && i < initialKeysMax-1 {
+		if pipeline.Len() < keysPerPipeline && i < k.count-1 {
 			continue
 		}
 		if _, err := pipeline.Exec(ctx); err != nil {

@@ -28,6 +28,8 @@ type testCluster struct {
 	nodes *processes.Cluster
 	// slotAddrs are the addresses for Cluster clients. It is empty until the cluster has been started.
 	slotAddrs []string
+	// transactorPath is empty until a row needs that program.
+	transactorPath string
 }
 
 // rowHarness is a harness whose fatal errors fail only the present row. Its users must run within catchFatal.
@@ -66,7 +68,7 @@ func (c *testCluster) prepare(ctx context.Context, b *testbed) (err error) {
 		return err
 	}
 	// The first writes wake all groups at once, which can cause elections on a slow machine.
-	if err := retry(ctx, "the keys", func(ctx context.Context) error { return writeAllKeys(ctx, c.slotAddrs) }); err != nil {
+	if err := retry(ctx, "the keys", func(ctx context.Context) error { return c.setup.keys().writeAll(ctx, c.slotAddrs) }); err != nil {
 		return err
 	}
 	return c.settle(ctx)

@@ -20,6 +20,7 @@ type reading struct {
 	usage
 	takenAt  time.Time
 	requests int64
+	timeouts int64
 }
 
 // cost is what one side has used in one round.
@@ -29,6 +30,8 @@ type cost struct {
 	requestsPerSecond   float64
 	// memoryMB is the sum of the servers' peaks.
 	memoryMB float64
+	// timeouts counts the calls that have timed out. They are not among the requests.
+	timeouts int64
 }
 
 // costBetween returns the cost of the requests between two readings.
@@ -42,6 +45,7 @@ func costBetween(before, after reading) (cost, error) {
 		callsPerRequest:     float64(after.readsAndWrites-before.readsAndWrites) / requests,
 		requestsPerSecond:   requests / after.takenAt.Sub(before.takenAt).Seconds(),
 		memoryMB:            float64(after.peakBytes) / 1e6,
+		timeouts:            after.timeouts - before.timeouts,
 	}, nil
 }
 
@@ -50,6 +54,8 @@ type runningLoad struct {
 	sides [2]sideLoad
 	// completed counts the successful requests of each side.
 	completed [2]atomic.Int64
+	// timedOut counts the calls of each side that have timed out.
+	timedOut [2]atomic.Int64
 	// isEnding tells the callers to send nothing more. Their requests are not canceled, so that the servers have no
 	// work left when the next row begins.
 	isEnding atomic.Bool
@@ -59,7 +65,7 @@ type runningLoad struct {
 
 // measureTogether runs the loads of two sides at the same time, and returns their costs in each round. It calls the
 // function alongside when the first round begins, and keeps up the load until that has returned. The first error of a
-// request ends the measurement.
+// request ends the measurement, unless it is a timeoutsError.
 func measureTogether(ctx context.Context, o sideOptions, sides [2]sideLoad, alongside func(context.Context) error) ([][2]cost, error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
@@ -99,7 +105,9 @@ func (l *runningLoad) call(ctx context.Context, side int, send sender) error {
 	defer markStarted()
 	for !l.isEnding.Load() && ctx.Err() == nil {
 		requests, err := send(ctx)
-		if err != nil {
+		if timeouts, ok := errors.AsType[timeoutsError](err); ok {
+			l.timedOut[side].Add(int64(timeouts))
+		} else if err != nil {
 			return err
 		}
 		l.completed[side].Add(int64(requests))
@@ -138,7 +146,8 @@ func (l *runningLoad) sample() (readings [2]reading, _ error) {
 		if err != nil {
 			return readings, err
 		}
-		readings[side] = reading{usage: used, takenAt: time.Now(), requests: (first + l.completed[side].Load()) / 2}
+		readings[side] = reading{usage: used, takenAt: time.Now(), requests: (first + l.completed[side].Load()) / 2,
+			timeouts: l.timedOut[side].Load()}
 	}
 	return readings, nil
 }

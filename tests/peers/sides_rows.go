@@ -22,6 +22,8 @@ type setup struct {
 	clusters, nodes int
 	// hasSlots selects --hash slots instead of xxhash.
 	hasSlots bool
+	// isForTransactions selects transactionKeys.
+	isForTransactions bool
 }
 
 // mix is the percentage of requests that are writes.
@@ -57,7 +59,9 @@ var (
 )
 
 // allRows returns the rows in the order of their measurement.
-func allRows() []sideRow { return inRunOrder(slices.Concat(gainRows(), scaleRows())) }
+func allRows() []sideRow {
+	return inRunOrder(slices.Concat(gainRows(), transactionRows(), scaleRows()))
+}
 
 // gainRows returns the rows that compare the baseline with the new build.
 func gainRows() []sideRow {
@@ -85,6 +89,36 @@ func gainRows() []sideRow {
 
 	add("12-go128", "12 nodes", setup{clusters: 1, nodes: 12}, smallGoClients)
 	return rows
+}
+
+// transactionRows returns the rows that compare the transactions of the baseline with those of the new build.
+func transactionRows() []sideRow {
+	const callers = 64
+	baseline := setup{product: baselineBuild, clusters: 1, nodes: 3, isForTransactions: true}
+	current := baseline
+	current.product = newBuild
+	row := func(name, requests string, c clients, m mix) sideRow {
+		return sideRow{name: "txn-" + name, title: c.String() + "; " + requests, sides: [2]setup{baseline, current}, clients: c, mix: m}
+	}
+	redisRow := func(name string, m mix, keys, connections, depth int) sideRow {
+		command := map[mix]string{onlyReads: "MGET", onlyWrites: "MSET"}[m]
+		return row(name, fmt.Sprintf("%s of %d keys", command, keys), clients{kind: plainClient, count: connections, depth: depth, keysEach: keys}, m)
+	}
+	goRow := func(name, requests, workload string, count, callersEach int) sideRow {
+		return row(name, requests, clients{kind: transactorClient, count: count, callersEach: callersEach, workload: workload}, onlyWrites)
+	}
+	return []sideRow{
+		redisRow("mget10", onlyReads, 10, callers, 1),
+		redisRow("mget100", onlyReads, 100, callers, 1),
+		redisRow("mget10-lone", onlyReads, 10, 1, 1),
+		goRow("update-lone", "transfers with Update", "uniform", 1, 1),
+		goRow("update-uniform", "transfers with Update", "uniform", 1, callers),
+		goRow("update-skewed", "skewed transfers with Update", "skewed", 1, callers),
+		goRow("update-skewed8", "skewed transfers with Update", "skewed", 8, callers/8),
+		goRow("shared-keys", "Txn on two shared keys", "shared", 1, callers),
+		redisRow("mset2", onlyWrites, 2, callers, 1),
+		redisRow("mset10-pipelines", onlyWrites, 10, callers, pipelineDepth),
+	}
 }
 
 // scaleRows returns the rows that compare four clusters of 3 nodes with one of 12.

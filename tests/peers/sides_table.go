@@ -39,11 +39,22 @@ func (r rowResult) medians(format string, number func(cost) float64) string {
 	return strings.Join(texts, "; ")
 }
 
+// timeouts returns the number of a side's calls that have timed out in all rounds.
+func (r rowResult) timeouts(side int) (sum int64) {
+	for _, sides := range r.rounds {
+		sum += sides[side].timeouts
+	}
+	return sum
+}
+
 // cells returns the row's line of its table.
 func (r rowResult) cells() []string {
 	title := r.title
 	if r.isDisturbed {
 		title += " (DISTURBED: leaders or shards changed)"
+	}
+	if first, second := r.timeouts(0), r.timeouts(1); first+second > 0 {
+		title += fmt.Sprintf(" (TIMED OUT: %d; %d calls)", first, second)
 	}
 	cells := []string{title, r.medians("%.1f", func(c cost) float64 { return c.cpuMicrosPerRequest })}
 	if median, lowest, highest := r.ratios(); r.comparesBuilds() {

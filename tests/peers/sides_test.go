@@ -64,10 +64,24 @@ func TestOneFailedRequestFailsTheRow(t *testing.T) {
 	}
 }
 
+func TestTimeoutsAreCountedAndDoNotFailTheRow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		sides := [2]sideLoad{{senders: []sender{func(context.Context) (int, error) {
+			time.Sleep(100 * time.Millisecond)
+			return 13, timeoutsError(3)
+		}}}, fakeSide(1, 16, 100*time.Millisecond)}
+		rounds, err := measureTogether(t.Context(), fakeOptions, sides, nothingAlongside)
+		want := slices.Repeat([][2]cost{{{requestsPerSecond: 130, timeouts: 60}, {requestsPerSecond: 160}}}, 3)
+		if err != nil || !slices.Equal(rounds, want) {
+			t.Errorf("got %+v and error %v, want %+v", rounds, err, want)
+		}
+	})
+}
+
 func TestCostsAreDividedByTheRequestsOfTheRound(t *testing.T) {
-	before := reading{usage{serverCPU: time.Second, readsAndWrites: 500}, time.Unix(10, 0), 1000}
-	after := reading{usage{serverCPU: 1600 * time.Millisecond, readsAndWrites: 14_500, peakBytes: 3e8}, time.Unix(12, 0), 5000}
-	want := cost{cpuMicrosPerRequest: 150, callsPerRequest: 3.5, requestsPerSecond: 2000, memoryMB: 300}
+	before := reading{usage{serverCPU: time.Second, readsAndWrites: 500}, time.Unix(10, 0), 1000, 2}
+	after := reading{usage{serverCPU: 1600 * time.Millisecond, readsAndWrites: 14_500, peakBytes: 3e8}, time.Unix(12, 0), 5000, 5}
+	want := cost{cpuMicrosPerRequest: 150, callsPerRequest: 3.5, requestsPerSecond: 2000, memoryMB: 300, timeouts: 3}
 	if got, err := costBetween(before, after); got != want || err != nil {
 		t.Errorf("got %+v and error %v, want %+v", got, err, want)
 	}
@@ -81,13 +95,13 @@ func TestTheTablesOfSides(t *testing.T) {
 	// The median of the ratios is 2. The ratio of the medians would be 3.
 	var rounds [][2]cost
 	for _, micros := range [][2]float64{{100, 50}, {300, 100}, {450, 300}} {
-		rounds = append(rounds, [2]cost{{micros[0], 7, 5000, 200}, {micros[1], 4.5, 9000, 600}})
+		rounds = append(rounds, [2]cost{{micros[0], 7, 5000, 200, 0}, {micros[1], 4.5, 9000, 600, 0}})
 	}
 	builds := [2]setup{{product: baselineBuild}, {product: newBuild}}
 	var out strings.Builder
 	printResults(&out, []rowResult{
 		{sideRow: sideRow{title: "a", sides: builds}, rounds: rounds},
-		{sideRow: sideRow{title: "b"}, rounds: [][2]cost{{{30, 1, 10, 1}, {120, 2, 20, 2}}}},
+		{sideRow: sideRow{title: "b"}, rounds: [][2]cost{{{30, 1, 10, 1, 7}, {120, 2, 20, 2, 0}}}},
 		{sideRow: sideRow{title: "c", sides: builds}, rounds: rounds, isDisturbed: true},
 	})
 	const want = `
@@ -102,7 +116,7 @@ Efficiency. Each pair is: four clusters of 3 nodes; one of 12.
 
 | load | servers' CPU us for a request | efficiency | requests/s | read and write calls for a request | servers' MB |
 |---|---|---|---|---|---|
-| b | 30.0; 120.0 | 25 % (25 to 25) | 10; 20 | 1.00; 2.00 | 1; 2 |
+| b (TIMED OUT: 7; 0 calls) | 30.0; 120.0 | 25 % (25 to 25) | 10; 20 | 1.00; 2.00 | 1; 2 |
 `
 	if out.String() != want {
 		t.Errorf("got:%s\nwant:%s", &out, want)
