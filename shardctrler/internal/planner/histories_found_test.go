@@ -171,3 +171,15 @@ func TestTheMoveOfARecoveredGroupNamesAFullDisk(t *testing.T) {
 	}
 	w.finish()
 }
+
+// Without its two drained voters, the config group would have one that runs and two that do not.
+func TestADrainThatWouldCostTheMajorityNamesASilentVoter(t *testing.T) {
+	w := newPlainWorld(t, 6, "a", 1 /* replicas */, 1 /* groups */)
+	voters := nodesOf(w.members[raft.ConfigGroup])
+	w.mustOrder(topology.Set{Name: topology.SettingReplaceAfter, Number: 365 * 24 * 3_600_000})
+	w.stop(voters[3])
+	w.stop(voters[4])
+	w.mustOrder(topology.DrainNode{Node: voters[0]}, topology.DrainNode{Node: voters[1]})
+	w.rest()
+	w.checkStalls(w.unreachedGoals())
+}

@@ -148,7 +148,7 @@ func (r *stallReview) causeOf(goal Goal, restarts int) phrase.Text {
 		return phrase.New("the copy has begun, but no data arrives: check the network and the disks")
 	case goal.Kind == GoalReplicas && len(learners)+len(r.view.candidatesWithRoom(goal.Group, voters)) == 0 && len(goal.Lost)+len(goal.Drained) > 0:
 		return phrase.New("it waits for %s", WaitOf(Copy{Wait: WaitsForNode}))
-	case goal.Kind == GoalReplicas && silent >= 0 && len(learners) > 0 && r.view.mayVote(learners...):
+	case goal.Kind == GoalReplicas && silent >= 0 && ((len(learners) > 0 && r.view.mayVote(learners...)) || r.keepsNoMajority(observed.Members)):
 		// The voters that would remain have no majority without it.
 		return phrase.New("it waits for %s", WaitOf(Copy{Wait: WaitsForNode, WaitNode: voters[silent].Node}))
 	case goal.Kind == GoalIntact:
@@ -157,6 +157,17 @@ func (r *stallReview) causeOf(goal Goal, restarts int) phrase.Text {
 		return phrase.New("the shards of the recovered groups are not all accounted for")
 	}
 	return phrase.Text{}
+}
+
+// keepsNoMajority reports whether at most half of the members that are to stay respond.
+func (r *stallReview) keepsNoMajority(members []topology.ObservedMember) bool {
+	balance := 0
+	for _, m := range members {
+		if r.view.keepsReplicas(m.Node) {
+			balance += topology.Choose(r.view.observedNode(m.Node).Alive, 1, -1)
+		}
+	}
+	return balance <= 0
 }
 
 func (r *stallReview) lacksMajority(id raft.GroupID) bool {
