@@ -75,6 +75,7 @@ func TestAReadOfOneGroupNeedsOneMessage(t *testing.T) {
 func TestKeysThatChangeAllTheTimeAreLocked(t *testing.T) {
 	b := wideBench(t)
 	b.submit(gets(0, 3))
+	b.answerAttempt(fullStalenessMs, fullStalenessMs, true /* hasLowChanged */) // A stale attempt does not count.
 	for range readAttemptsMax {
 		low, high := b.takeReads(false /* isCheck */, 0)
 		b.answer(low, flotillav1.Code_OK, withVersion(7, 0))
@@ -186,6 +187,7 @@ func withValueSize(bytes int, shards ...uint64) func(*flotillav1.Response) {
 func TestAReadOfAllGroupsHasOneLimit(t *testing.T) {
 	b := wideBench(t)
 	b.submit(gets(0, 3))
+	b.answerAttempt(fullStalenessMs, fullStalenessMs, true /* hasLowChanged */)
 	low, high := b.takeReads(false /* isCheck */, 0)
 	b.answer(low, flotillav1.Code_OK, withValueSize(limits.RequestResultBytesMax/2, 0))
 	b.answer(high, flotillav1.Code_OK, withValueSize(limits.RequestResultBytesMax/2+1, 3))
@@ -200,6 +202,7 @@ func TestAReadOfAllGroupsHasOneLimit(t *testing.T) {
 func TestLargeValuesThatChangeAllTheTimeAreReadAgain(t *testing.T) {
 	b := wideBench(t)
 	b.submit(gets(0, 3))
+	b.answerAttempt(fullStalenessMs, fullStalenessMs, true /* hasLowChanged */)
 	attempt := func(hasChanged bool) {
 		low, high := b.takeReads(false /* isCheck */, 0)
 		b.answer(low, flotillav1.Code_OK, withValueSize(limits.EntryResultBytesMax/2, 0))
@@ -222,6 +225,7 @@ func TestLargeValuesThatChangeAllTheTimeAreReadAgain(t *testing.T) {
 func TestALargeReadSaysWhyItTookTooLong(t *testing.T) {
 	b := wideBench(t)
 	c := b.submit(gets(0, 3))
+	b.answerAttempt(fullStalenessMs, fullStalenessMs, true /* hasLowChanged */)
 	for range readAttemptsMax {
 		low, high := b.takeReads(false /* isCheck */, 0)
 		b.answer(low, flotillav1.Code_OK, withValueSize(limits.EntryResultBytesMax, 0))

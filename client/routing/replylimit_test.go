@@ -41,7 +41,9 @@ func TestAReadThatNeedsRoomIsNotRetried(t *testing.T) {
 	b.expectNeedBytes(500)
 
 	b.submit(withReplyLimit(gets(3, 0), 100))
-	low, high := b.takeReads(false /* isCheck */, 0)
+	low, _ := b.takeFetches(fullStalenessMs, fullStalenessMs)
+	b.answerNeedBytes(low, 900) // The size of stale values does not count.
+	low, high := b.takeFetches(0, 0)
 	b.answerNeedBytes(low, 500)
 	b.answerNeedBytes(high, 300)
 	b.expectNeedBytes(800)

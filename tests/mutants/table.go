@@ -20,6 +20,7 @@ func allMutants() []*mutant {
 		etcdMutants(), etcdCrowdMutants(), chaosMutants(), pingMutants(), paceMutants(), libraryMutants(), revocationMutants(), promiseMutants(), partitionMutants(), ownerMutants(), rsmMutants(), rsmGuardMutants(),
 		undoMutants(), restMutants(),
 		eventMutants(), standbyMutants(), successionMutants(), healthMutants(), historyMutants(), queueMutants(), scanMutants(),
+		fetchMutants(),
 		lostDiskMutants(),
 		stallMutants(),
 		usageMutants(),

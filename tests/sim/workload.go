@@ -8,6 +8,9 @@ import (
 
 // choose draws an operation or a transaction.
 func (c *client) choose() *op {
+	if c.isOnlooker() {
+		return c.chooseSnapshot()
+	}
 	if c.w.chance(c.w.txns.percent) {
 		return c.chooseTxn()
 	}

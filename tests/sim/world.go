@@ -91,6 +91,7 @@ type Counts struct {
 	// Nearby counts the local reads that a replica served.
 	Nearby int
 	Reads  ReadCounts
+	Stale  StaleCounts
 	// LeadersFound counts the questions that a leader has answered while calls waited for a silent node.
 	LeadersFound int
 	// Framed counts the commands in frames, and RefusedInFrames counts the
@@ -182,6 +183,7 @@ func (c *Counts) Add(o Counts) {
 	c.Offers += o.Offers
 	c.Nearby += o.Nearby
 	c.Reads.add(o.Reads)
+	c.Stale.add(o.Stale)
 	c.LeadersFound += o.LeadersFound
 	c.Framed += o.Framed
 	c.RefusedInFrames += o.RefusedInFrames

@@ -14,7 +14,7 @@ import (
 )
 
 func allTrips() []tripRow {
-	return slices.Concat(clientTrips, otherCallTrips, collectionTrips, scanTrips, redisTrips, programTrips, etcdTrips)
+	return slices.Concat(clientTrips, otherCallTrips, collectionTrips, scanTrips, redisTrips, snapshotTrips, programTrips, etcdTrips)
 }
 
 // TestEveryGoCallHasItsRoundTrips wants a row for each method of the client that takes a context or a request. The reads
