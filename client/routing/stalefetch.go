@@ -59,9 +59,11 @@ func (g *groupRoute) fetchStalenessMs(now time.Time, c *Call) uint32 {
 	return g.local.stale.nextStalenessMs(now, g.local.writes > 0)
 }
 
-// pauseStaleFetches records that a stale fetch from a group was wasted.
-func (r *routes) pauseStaleFetches(p *party) {
-	if g := r.group(p.group); g != nil {
-		g.local.stale.freshLeft = freshFetchesAfterMiss
+// pauseStaleFetches records that the stale fetches of some groups were wasted.
+func (r *routes) pauseStaleFetches(parties ...*party) {
+	for _, p := range parties {
+		if g := r.group(p.group); g != nil {
+			g.local.stale.freshLeft = freshFetchesAfterMiss
+		}
 	}
 }
