@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -143,6 +144,12 @@ func (h *anyHistory) readFacts() (f restingFacts, err error) {
 // unmetGoal is a goal, and the obstacle that the test knows of, or "".
 type unmetGoal struct{ text, obstacle string }
 
+// These are the obstacles that are checked against the warnings.
+const (
+	obstacleDisk  = "a disk is full"
+	obstacleNodes = "no node can take a replica"
+)
+
 // checkGoals returns an error unless each goal is reached, or has an obstacle of which the status warns.
 func (h *anyHistory) checkGoals() error {
 	f, err := h.readFacts()
@@ -162,7 +169,7 @@ func (h *anyHistory) checkGoals() error {
 		return fmt.Errorf("%q, but the status only says %v", unmet, health.Concerns)
 	case len(unmet) > 0:
 		h.logf("unmet: %q; the status says %v", unmet, alarms)
-		return nil
+		return h.checkCauses(unmet, alarms)
 	case len(alarms) > 0:
 		return fmt.Errorf("the goals are reached, but the status says %v", alarms)
 	}
@@ -178,11 +185,26 @@ func (h *anyHistory) checkGoals() error {
 	return nil
 }
 
+// checkCauses returns an error unless the warnings name the lack of room or of nodes, and blame no disk that has room.
+func (h *anyHistory) checkCauses(unmet []unmetGoal, alarms []report.Concern) error {
+	text := fmt.Sprint(alarms)
+	blamesDisk := strings.Contains(text, "% full") || strings.Contains(text, "free disk space")
+	blamesNodes := strings.Contains(text, "new node") || strings.Contains(text, "a node that can take")
+	needsCause := slices.ContainsFunc(unmet, func(g unmetGoal) bool { return g.obstacle == obstacleDisk || g.obstacle == obstacleNodes })
+	switch {
+	case blamesDisk && !h.hasFullDisk():
+		return fmt.Errorf("no disk is full, but the status says %v", alarms)
+	case needsCause && !blamesDisk && !blamesNodes, strings.Contains(text, "the cause is not known"):
+		return fmt.Errorf("%q, but the status does not name the obstacle: %v", unmet, alarms)
+	}
+	return nil
+}
+
 // unmetGoals compares the cluster with its settings and orders. It does not ask the planner.
 func (h *anyHistory) unmetGoals(f restingFacts) (unmet []unmetGoal) {
 	var fullDisk string
 	if h.hasFullDisk() {
-		fullDisk = "a disk is full"
+		fullDisk = obstacleDisk
 	}
 	for _, g := range h.latest.Groups {
 		voters := votersOf(g)
@@ -193,7 +215,7 @@ func (h *anyHistory) unmetGoals(f restingFacts) (unmet []unmetGoal) {
 			want = len(voters)
 		}
 		if len(staying) < want && len(free) == 0 {
-			obstacle = "no node can take a replica"
+			obstacle = obstacleNodes
 		}
 		if len(staying) != want || len(g.Members) != want {
 			unmet = append(unmet, unmetGoal{fmt.Sprintf("group %d has %d members and %d voters that stay, want %d", g.Id, len(g.Members), len(staying), want), obstacle})
@@ -305,9 +327,10 @@ func (h *anyHistory) giveAndPlanUndo(o drawnOrder) drawnOrder {
 	return o.takenBack()
 }
 
-// growAndPlanUndo starts new nodes, and waits for a while until they have a replica. It returns their drain.
+// growAndPlanUndo starts new nodes, and waits for a while until they have a replica, or until there are new groups. It
+// returns their drain.
 func (h *anyHistory) growAndPlanUndo() drawnOrder {
-	first := len(h.Nodes)
+	first, groups, awaitsGroups := len(h.Nodes), len(h.latest.Groups), h.random.IntN(2) == 0
 	for range 1 + h.random.IntN(3) {
 		h.start(h.addMachine())
 	}
@@ -318,7 +341,8 @@ func (h *anyHistory) growAndPlanUndo() drawnOrder {
 		hasNewNode := func(g *v1.Group) bool {
 			return slices.ContainsFunc(added, func(id uint64) bool { return isMemberOf(g, id) })
 		}
-		if len(added) == len(h.Nodes)-first && slices.ContainsFunc(h.latest.Groups[1:], hasNewNode) {
+		hasBegun := len(h.latest.Groups) > groups || (!awaitsGroups && slices.ContainsFunc(h.latest.Groups[1:], hasNewNode))
+		if len(added) == len(h.Nodes)-first && hasBegun {
 			break
 		}
 	}

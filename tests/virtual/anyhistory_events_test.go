@@ -264,9 +264,12 @@ func (h *anyHistory) loseDisk() {
 
 func (h *anyHistory) fillOrFreeDisk() {
 	i := h.random.IntN(len(h.machines))
-	disk := h.machines[i].disk
-	disk.isFull.Store(!disk.isFull.Load())
-	h.logf("the disk of %s is full: %t", h.Nodes[i].Name, disk.isFull.Load())
+	h.setDiskFull(i, !h.machines[i].disk.isFull.Load())
+}
+
+func (h *anyHistory) setDiskFull(i int, isFull bool) {
+	h.machines[i].disk.isFull.Store(isFull)
+	h.logf("the disk of %s is full: %t", h.Nodes[i].Name, isFull)
 }
 
 // survivesLossOf reports whether every group keeps a majority without the given nodes and those that are down. It
@@ -296,6 +299,25 @@ func (h *anyHistory) endEvents() {
 			h.t.Fatal("the cluster takes no orders, although every group has a majority")
 		}
 		h.pass(time.Second)
+	}
+}
+
+// obstruct drains or loses a member of a group, and leaves no node to replace it. The other events rarely end like that.
+func (h *anyHistory) obstruct() {
+	h.pass(noticeMax)
+	g := h.drawDataGroup()
+	leaving := []uint64{pickOne(h.random, g.Members...).NodeId}
+	isDrained := h.random.IntN(2) == 0 && h.give(drawnDrain(leaving))
+	if !isDrained && h.runs(leaving[0]) && h.survivesLossOf(leaving) {
+		h.kill(leaving, 0)
+	}
+	losesNodes := h.random.IntN(2) == 0
+	for _, id := range h.nodesWhere(func(n *v1.Node) bool { return h.canTakeReplicas(n) && !isMemberOf(g, n.Id) }) {
+		if losesNodes && h.survivesLossOf([]uint64{id}) {
+			h.kill([]uint64{id}, 0)
+		} else {
+			h.setDiskFull(h.machineOf(id), true)
+		}
 	}
 }
 

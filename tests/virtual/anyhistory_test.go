@@ -54,6 +54,9 @@ func runHistory(t *testing.T, seed uint64, size historySize) {
 			h.pass(pickOne(h.random, 0, 0, 100*time.Millisecond, time.Second, 2*time.Second, 5*time.Second, 15*time.Second))
 		}
 		h.endEvents()
+		if h.random.IntN(2) == 0 {
+			h.obstruct()
+		}
 		h.awaitRest()
 		if h.removeObstacles() {
 			h.awaitRest()
@@ -123,6 +126,7 @@ type refusalWatch struct {
 
 func (w refusalWatch) Handle(ctx context.Context, r slog.Record) error {
 	for a := range r.Attrs {
+		//lint:ignore SA1019 The type has no other name outside package shardctrler.
 		if err, ok := a.Value.Any().(error); ok && errors.As(err, new(*shardctrler.InvalidError)) {
 			w.report(fmt.Errorf("%s: %w", r.Message, err))
 		}
