@@ -258,7 +258,7 @@ func (l *lookout) checkOperations() {
 func (l *lookout) checkLaterPlans() {
 	f := newFuture(l.view.state, l.view.observed)
 	steps := []func() (Obstacle, bool){f.now, f.settleReplicas, f.endJoinWait, f.endLoadWait, f.endRest, f.endPayback, f.endZoneWait, f.endProbations,
-		f.endMaintenances, f.endPause, f.endCancellation, f.endSparing}
+		f.freeDisks, f.endMaintenances, f.endPause, f.endCancellation, f.endSparing}
 	for _, step := range steps {
 		obstacle, isDifferent := step()
 		if !isDifferent {
@@ -329,11 +329,12 @@ func (f *future) now() (Obstacle, bool) {
 	return Obstacle{ObstacleBusy, "plan", "the planner is about to act"}, true
 }
 
-// settleReplicas lets all nodes that respond become ready, their replicas catch up, and new leaders settle.
+// settleReplicas lets the nodes that respond become ready, unless their disks are full. It lets their replicas catch up, and
+// new leaders settle.
 func (f *future) settleReplicas() (Obstacle, bool) {
 	isDifferent := false
 	for i := range f.observed.Nodes {
-		if n := &f.observed.Nodes[i]; n.Alive && !n.Ready {
+		if n := &f.observed.Nodes[i]; n.Alive && !n.Ready && !isBelowReserve(n.Disk) {
 			n.Ready, isDifferent = true, true
 		}
 	}
@@ -351,6 +352,22 @@ func (f *future) settleReplicas() (Obstacle, bool) {
 	}
 	return Obstacle{ObstacleBusy, "settling", "the planner lets new leaders and replicas settle"}, isDifferent
 }
+
+// freeDisks lets the nodes with full disks become ready. That does not happen by itself.
+func (f *future) freeDisks() (Obstacle, bool) {
+	var nodes []raft.NodeID
+	for i := range f.observed.Nodes {
+		if n := &f.observed.Nodes[i]; n.Alive && !n.Ready && isBelowReserve(n.Disk) {
+			n.Ready, nodes = true, append(nodes, n.ID)
+		}
+	}
+	if len(nodes) == 0 {
+		return Obstacle{}, false
+	}
+	return Obstacle{ObstacleBlocked, "full-disk", fmt.Sprintf("%s cannot lead without more free disk space", idsSubject("node", nodes))}, true
+}
+
+func isBelowReserve(d topology.Disk) bool { return d.Free < d.Reserve }
 
 func (f *future) endJoinWait() (Obstacle, bool) {
 	left := joinWait - f.observed.Steady

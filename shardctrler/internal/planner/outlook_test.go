@@ -81,6 +81,18 @@ func TestOutlookSeesWorkBehindAnEmptyPlan(t *testing.T) {
 			},
 			cause: "settling", text: "is preferred",
 		},
+		"the preferred leader has a full disk": {
+			distort: func(o *topology.Observed) {
+				g := &o.Groups[1]
+				for i := range o.Nodes {
+					n := &o.Nodes[i]
+					n.Disk, n.Ready = topology.Disk{Free: 1 << 20, Reserve: 1 << 30, Total: 1 << 40}, n.ID != g.Leader
+				}
+				other := slices.IndexFunc(g.Members, func(m topology.ObservedMember) bool { return m.Node != g.Leader })
+				g.Leader = g.Members[other].Node
+			},
+			kind: ObstacleBlocked, cause: "full-disk", text: "cannot lead without more free disk space",
+		},
 		"a node is down": {
 			change: func(f *fleet) { f.silence(time.Minute, isNode(6)) },
 			kind:   ObstacleBlocked, cause: "down", text: "node 6",
