@@ -11,6 +11,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // Collections change only through Redis commands, which run at a leader. So a transaction that uses one keeps its calls
@@ -100,6 +101,7 @@ func (tx *Tx) observe(op Op) (Reply, error) {
 	}
 	k := tx.keyState(op.key)
 	k.isObserved = true
+	defer tx.turns.endRead(tx.turns.beginRead())
 	result, err := tx.rehearse(&txStep{op: op, awaitsReply: true})
 	if err != nil {
 		tx.err = op.wrapError(err)
@@ -160,17 +162,18 @@ func (tx *Tx) rehearse(next *txStep, compares ...*flotillav1.Compare) (*flotilla
 // of an absent key.
 func (tx *Tx) splitChecks(collectionKey string, checks []*flotillav1.Compare) (during, afterwards []*flotillav1.Compare) {
 	m := tx.client.Map()
-	groupOf := func(key []byte) raft.GroupID {
-		return m.Shards[m.Sharding().Shard(keyname.InDatabase(tx.client.database, key))].Group
-	}
 	for _, check := range checks { // The client has read these keys, so it has a map.
-		if check.Version != 0 && groupOf(check.Key) != groupOf([]byte(collectionKey)) {
+		if check.Version != 0 && tx.groupOf(m, check.Key) != tx.groupOf(m, []byte(collectionKey)) {
 			afterwards = append(afterwards, check)
 		} else {
 			during = append(during, check)
 		}
 	}
 	return during, afterwards
+}
+
+func (tx *Tx) groupOf(m *shardmap.Map, key []byte) raft.GroupID {
+	return m.Shards[m.Sharding().Shard(keyname.InDatabase(tx.client.database, key))].Group
 }
 
 // checkVersions returns errConflict if a key does not have the version of its check.

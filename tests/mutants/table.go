@@ -7,7 +7,7 @@ func allMutants() []*mutant {
 	return slices.Concat(
 		coreMutants(), nodeMutants(), storeMutants(), lookupMutants(), keyMutants(), moveMutants(), respMutants(), differenceMutants(), redisCrowdMutants(),
 		admitMutants(), memoryMutants(),
-		costMutants(), crowdMutants(), trafficMutants(),
+		costMutants(), crowdMutants(), turnMutants(), trafficMutants(),
 		commandMutants(), nameMutants(), diskMutants(), damageMutants(), blockMutants(), blobMutants(), compareMutants(), levelMutants(), frozenConfigMutants(), frozenEntryMutants(), upgradeMutants(), coordinatorMutants(),
 		failoverMutants(), notificationMutants(),
 		watchedKeyMutants(),
