@@ -38,7 +38,7 @@ func (r *Router) extendDeadline(now time.Time, c *Call) bool {
 	switch c.state {
 	case stateInFlight:
 		progressAt = c.attempt.link.transferredAt
-	case stateHeld, stateInFrame, stateFilling, stateStepping:
+	case stateHeld, stateInFrame, stateInBundle, stateFilling, stateStepping:
 		// The call waits for other calls, which have their own deadlines.
 		progressAt = r.transferredAt
 	}

@@ -15,7 +15,7 @@ type part string
 var layers = [][]part{
 	{"api/... internal/base/... raft raft/internal/... shardctrler/shardmap"},
 	{"raft/logstore", "raft/statestore/...", "raft/transport", "raft/peer", "gossip", "internal/keys/..."},
-	{"raft/multiraft/...", "internal/base/datadir", "client/routing", "internal/redis/...", "internal/partitions/plan"},
+	{"raft/multiraft/...", "internal/base/datadir", "client/routing/...", "internal/redis/...", "internal/partitions/plan"},
 	{"raft/rsm", "client", "internal/etcd/store"},
 	// shardkv and shardctrler share only the shard map.
 	{"shardkv/...", "shardctrler/...", "resp/...", "internal/etcd/...", "client/partition internal/partitions/..."},
@@ -42,7 +42,7 @@ var bans = []struct {
 		"ports and tools use the cluster through its calls, not through a node's stores",
 	},
 	{
-		"internal/ops/history", "internal/keys/... internal/redis/... internal/etcd/... internal/ops/... shardkv/... shardctrler/... client/routing",
+		"internal/ops/history", "internal/keys/... internal/redis/... internal/etcd/... internal/ops/... shardkv/... shardctrler/... client/routing/...",
 		"the tests of upgrades compile it against the client of each release",
 	},
 	{"examples/...", "internal/...", "users must be able to copy an example"},
@@ -71,11 +71,12 @@ var pureImports = map[string]part{
 		internal/keys/access internal/keys/catalog internal/keys/lockqueue internal/keys/ownership
 		internal/base/frame internal/base/keyname internal/base/limits internal/base/phrase internal/base/protocol
 		internal/base/refusals internal/base/wire`,
-	"client/routing": `api/flotilla/v1 raft shardctrler/shardmap internal/keys/catalog
+	"client/routing": `api/flotilla/v1 raft shardctrler/shardmap internal/keys/catalog client/routing/internal/bundle
 		internal/base/backoff internal/base/frame internal/base/keyname internal/base/limits internal/base/localread
 		internal/base/phrase internal/base/protocol internal/base/refusals internal/base/wire`,
 	"resp/internal/pipeline": `api/flotilla/v1 raft shardctrler/shardmap internal/keys/reply
 		internal/base/frame internal/base/keyname internal/base/limits internal/base/wire`,
+	"client/routing/internal/bundle": "raft",
 	"raft/internal/detour":           "raft",
 	"raft/multiraft/internal/repair": "raft raft/statestore",
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // deciders are the packages that decide how requests travel from a client to a group. Seeded tests replay them.
-var deciders = []string{"resp/internal/pipeline", "client/routing"}
+var deciders = []string{"resp/internal/pipeline", "client/routing", "client/routing/internal/bundle"}
 
 // messagePackages define and encode the messages that the deciders handle. Some of them import gRPC, which the
 // deciders do not call.

@@ -12,7 +12,7 @@ func allMutants() []*mutant {
 		failoverMutants(), notificationMutants(),
 		watchedKeyMutants(),
 		scriptMutants(),
-		txnMutants(), batchMutants(), spreadMutants(), frameMutants(),
+		txnMutants(), bundleMutants(), batchMutants(), spreadMutants(), frameMutants(),
 		lineMutants(), readRuleMutants(), collectionMutants(), fieldMutants(), probationMutants(), joiningMutants(), fileMutants(), wrongCopyMutants(),
 		voteMutants(), lostWriteMutants(), speedMutants(), reliefMutants(), maintenanceMutants(), verificationMutants(),
 		stringMutants(), backupMutants(), insertMutants(), slipMutants(), importMutants(), importFileMutants(),

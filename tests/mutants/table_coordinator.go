@@ -61,7 +61,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "values-read-at-different-times",
 			breaks:  "values that are read together come from the same point in time",
-			changes: in("client/routing/multiread.go", "len(t.parties) == 1, s.checking && !s.changed:", "true:"),
+			changes: in("client/routing/multiread.go", "len(t.parties) == 1, s.checking && (len(s.changedShards) == 0 || t.bundle != nil):", "true:"),
 			killers: by(routing, "TestAReadOfSeveralGroupsIsChecked"),
 		},
 		{

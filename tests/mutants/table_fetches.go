@@ -23,7 +23,7 @@ func fetchMutants() []*mutant {
 		{
 			name:    "stale-fetch-returned-although-changed",
 			breaks:  "a stale fetch that fails its check is discarded",
-			changes: in(read, "s.changed = s.changed || answer.GetChanged()", "s.changed = s.changed || (answer.GetChanged() && len(s.staleParties) == 0)"),
+			changes: in(read, "if answer.GetChanged() {", "if answer.GetChanged() && len(s.staleParties) == 0 {"),
 			killers: by("./tests/sim", "TestStaleFetches"),
 		},
 		{

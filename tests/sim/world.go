@@ -97,6 +97,7 @@ type Counts struct {
 	// Framed counts the commands in frames, and RefusedInFrames counts the
 	// refused ones among them.
 	Framed, RefusedInFrames int
+	Bundles                 BundleCounts
 	// Raced counts the operations of races.go that got a response.
 	Raced int
 	// Merged counts the merged pages of scans, and MergedKeys their keys.
@@ -187,6 +188,7 @@ func (c *Counts) Add(o Counts) {
 	c.LeadersFound += o.LeadersFound
 	c.Framed += o.Framed
 	c.RefusedInFrames += o.RefusedInFrames
+	c.Bundles.add(o.Bundles)
 	c.Raced += o.Raced
 	c.Merged += o.Merged
 	c.MergedKeys += o.MergedKeys

@@ -1,0 +1,96 @@
+package sim
+
+import (
+	"slices"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client/routing"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+)
+
+// The clients that use frames also bundle their transactions, even if they have only a few. They start bursts of similar
+// transactions, and cancel some.
+
+// BundleCounts counts what happens to the members of bundles. A transaction counts as a member once it has shared a
+// request with another.
+type BundleCounts struct {
+	// Reads counts the members that only read.
+	Reads int
+	// Alone counts the members that were later sent alone, and Lost those that were cancelled.
+	Alone, Lost int
+}
+
+func (c *BundleCounts) add(o BundleCounts) {
+	c.Reads += o.Reads
+	c.Alone += o.Alone
+	c.Lost += o.Lost
+}
+
+// burstRole is the part of a txn that only those of bursts use.
+type burstRole struct {
+	inBurst bool
+	// sharedGroup is the first group to which it was sent together with another transaction, or 0.
+	sharedGroup uint64
+	// wentAlone is true if it was later sent to that group alone.
+	wentAlone bool
+}
+
+// burstOfTxns sometimes starts transactions that may share a bundle, and reports whether it has.
+func (c *client) burstOfTxns() bool {
+	w, m := c.w, c.router.Map()
+	if c.options.FrameCalls == 0 || m == nil || m.Level < protocol.Level2 || w.txns.burstPercent == 0 || !w.chance(w.txns.burstPercent) {
+		return false
+	}
+	for range 3 + w.rng.IntN(burstMax) {
+		o := w.txnBuilder.newTxn()
+		o.inLane = w.chance(w.profile.lanePercent / 2)
+		o.inBurst = true
+		w.txnBuilder.readTogether(o)
+		c.begin(o)
+	}
+	return true
+}
+
+// watchInBurst makes the requests of a call recognizable, and sometimes cancels it or shortens its deadline.
+func (c *client) watchInBurst(o *op, call *routing.Call) {
+	w := c.w
+	for _, message := range call.Request.Ops {
+		c.burstOps[message] = o
+	}
+	if w.chance(30) {
+		call.Deadline = c.now().Add(w.between(500*time.Millisecond, 600*time.Millisecond))
+	}
+	if w.chance(15) {
+		c.schedule(w.upTo(20*w.profile.delay), func() {
+			if o.sharedGroup != 0 && o.end == 0 {
+				w.counts.Bundles.Lost++
+			}
+			c.router.Cancel(c.now(), call, routing.ReasonCancelled)
+			c.handleRouterOutput()
+		})
+	}
+}
+
+// countMembers finds the transactions of bursts in a request.
+func (c *client) countMembers(q *flotillav1.Request) {
+	var found []*op
+	for _, part := range q.GetTxn().GetParts() {
+		for _, message := range part.Ops {
+			if o := c.burstOps[message]; o != nil && !slices.Contains(found, o) {
+				found = append(found, o)
+			}
+		}
+	}
+	counts := &c.w.counts.Bundles
+	for _, o := range found {
+		switch {
+		case len(found) > 1 && o.sharedGroup == 0:
+			o.sharedGroup = q.GetGroup()
+			counts.Reads++
+		case len(found) == 1 && o.sharedGroup == q.GetGroup() && !o.wentAlone:
+			o.wentAlone = true
+			counts.Alone++
+		}
+	}
+}

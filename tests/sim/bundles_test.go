@@ -1,0 +1,32 @@
+package sim
+
+import (
+	"cmp"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
+)
+
+// TestBundles runs bursts of transactions on a few accounts, with all faults.
+func TestBundles(t *testing.T) {
+	var total Counts
+	for i := range uint64(cmp.Or(*seedsFlag, size.Choose(t, 10, 200))) {
+		seed := *firstFlag + i
+		w := newWorld(Options{Seed: seed, Transactions: true})
+		w.profile.openCallsMax = 6
+		w.profile.duration *= 2
+		w.txns.leaderFaultRate /= 4
+		w.txns.clientFaultRate /= 4
+		w.txns.burstPercent = 50
+		r := w.run()
+		if r.Violation != nil {
+			t.Fatalf("%v\nreplay: go test ./tests/sim -run Bundles -first %d -seeds 1", r.Violation, seed)
+		}
+		total.Add(r.Counts)
+	}
+	c := total.Bundles
+	t.Logf("%+v", c)
+	if *seedsFlag == 0 && min(c.Reads, c.Alone, c.Lost) == 0 {
+		t.Errorf("got %+v, want some of each", c)
+	}
+}
