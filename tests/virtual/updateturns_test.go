@@ -250,15 +250,19 @@ func TestDistantUpdatesKeepCommitting(t *testing.T) {
 		tags := keyOfEachGroup(b.Cluster)
 		b.Net.SetDelay(benchIP, b.Nodes[0].Host, 30*time.Millisecond)
 		b.Net.SetDelay(b.Nodes[0].Host, benchIP, 30*time.Millisecond)
+		transfer := func(tx *client.Tx) error { return errors.Join(addTo(tx, tags[0], 1), addTo(tx, tags[1], -1)) }
 		// Without turns this takes more than a second.
-		b.wantAtMost("seconds for a commit on two groups", b.secondsPerCommit(15*time.Second, func(tx *client.Tx) error {
-			return errors.Join(addTo(tx, tags[0], 1), addTo(tx, tags[1], -1))
-		}), 0.33)
+		b.wantAtMost("seconds for a commit on two groups", b.secondsPerCommit(15*time.Second, transfer), 0.33)
 		// With turns this would take two round trips.
 		b.wantAtMost("seconds for a commit on one key", b.secondsPerCommit(4*time.Second, incrementOf("key")), 0.105)
-		b.wantAtMost("attempts if both kinds share a key", b.crowd([]*client.Client{b.kv}, 16, 3, func(tx *client.Tx, caller int, _ *rand.Rand) error {
-			return errors.Join(addTo(tx, tags[0], 1), addTo(tx, fmt.Sprint(tags[caller%2], caller), -1))
-		}), 3)
+
+		var rivals sync.WaitGroup
+		defer rivals.Wait()
+		rivals.Go(func() {
+			b.crowd([]*client.Client{b.kv}, 8, 20, func(tx *client.Tx, _ int, _ *rand.Rand) error { return addTo(tx, tags[0], 1) })
+		})
+		time.Sleep(time.Second)
+		b.wantAtMost("seconds on two groups beside rivals on one", b.secondsOf(b.kv, transfer), 5)
 	})
 }
 
