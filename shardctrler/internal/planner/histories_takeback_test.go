@@ -20,7 +20,7 @@ func TestTakingBackInAnyWorld(t *testing.T) {
 			_ = w.order(topology.RaiseLevel{Level: protocol.Level8, Nodes: w.allNodes()})
 			w.finish()
 			if p := newPlanner(w.state, w.observe()); w.state.Policy.AutoGroups && p.demand().outgrowsShards() && len(topology.ServingGroups(w.state)) < len(w.state.Shards) {
-				t.Skip("each shard gets its own group as soon as the disks have room, whichever order follows")
+				return // Each shard gets its own group as soon as the disks have room, whichever order follows.
 			}
 			w.rng = rand.New(rand.NewPCG(seed, 4))
 			// Copies must take much longer than operations, or most would end before the planner can stop them.
