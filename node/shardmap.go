@@ -71,7 +71,7 @@ func (n *Node) setCopyRates(minRate, maxRate int64) {
 		snapshotRate = maxRate
 		minRate = min(minRate, maxRate)
 	}
-	n.pacer.SetCopyMinRate(minRate)
+	pace.CopiesOf(n.pacer).SetMinRate(minRate)
 	n.transport.SetSnapshotRate(int(min(snapshotRate, math.MaxInt)))
 	n.kv.SetCopyRate(maxRate)
 }

@@ -9,6 +9,7 @@ import (
 	grpcstatus "google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -340,9 +341,9 @@ func (s *Server) runDigestScan(g *group, scan *machine.DigestScan) {
 		}
 		stop := context.AfterFunc(s.ctx, scan.Stop)
 		defer stop()
-		pace := s.options.Pacer.NewCopyScan(s.ctx)
-		pace.IsUrgent = func() bool { return isUrgent() || s.options.lacksRoom() }
-		if err := scan.Run(pace.Read); err != nil {
+		paced := pace.CopiesOf(s.options.Pacer).NewScan(s.ctx)
+		paced.IsUrgent = func() bool { return isUrgent() || s.options.lacksRoom() }
+		if err := scan.Run(paced.Read); err != nil {
 			s.logger.Error("cannot compute the digest of a moving shard; the move will try again", "shard", scan.Shard, "error", err)
 		}
 		wakeup.Send(s.drivers.wake)

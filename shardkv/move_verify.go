@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
@@ -26,14 +27,14 @@ func (v verifier) comparePage(page *moves.Page) {
 // checkDigest carries out moves.Action.CheckDigest.
 func (v verifier) checkDigest() {
 	s := v.group.server
-	pace := s.options.Pacer.NewCopyScan(s.ctx)
-	pace.IsUrgent = func() bool {
+	paced := pace.CopiesOf(s.options.Pacer).NewScan(s.ctx)
+	paced.IsUrgent = func() bool {
 		status, _ := v.group.machine.currentMoves().FindImport(v.id.Shard)
 		return status.Import.IsAwaited || s.options.lacksRoom()
 	}
 	unreportedBytes := 0
 	onRead := func(bytes int) (err error) {
-		pace.Read(bytes)
+		paced.Read(bytes)
 		if unreportedBytes += bytes; unreportedBytes >= moves.PageBytesDefault {
 			err = v.reportProgress(unreportedBytes)
 			unreportedBytes = 0

@@ -25,7 +25,7 @@ func paceMutants() []*mutant {
 		{
 			name:    "copy-min-rate-is-ignored",
 			breaks:  "copy-min-rate hurries moves and new replicas",
-			changes: in("node/shardmap.go", "n.pacer.SetCopyMinRate(minRate)", "n.pacer.SetCopyMinRate(0 * minRate)"),
+			changes: in("node/shardmap.go", "pace.CopiesOf(n.pacer).SetMinRate(minRate)", "pace.CopiesOf(n.pacer).SetMinRate(0 * minRate)"),
 			killers: by("./tests/virtual", "TestCopyMinRateHurriesOnlyCopies"),
 		},
 		{

@@ -60,56 +60,62 @@ func (f *copyFloors) spend(now time.Time, stage Stage, cost Cost) time.Duration 
 	return max(wait, 0)
 }
 
-// SetCopyMinRate sets the bytes a second below which copies do not pause, including running ones. 0 means that only
+// Copies paces the copies of shards and replicas. It is apart from Pacer, whose methods are part of the public API.
+type Copies struct{ pacer *Pacer }
+
+// CopiesOf returns the view of a pacer for copies. If p is nil, nothing is paced, and SetMinRate must not be called.
+func CopiesOf(p *Pacer) Copies { return Copies{pacer: p} }
+
+// SetMinRate sets the bytes a second below which copies do not pause, including running ones. 0 means that only
 // Floor applies.
-func (p *Pacer) SetCopyMinRate(bytesPerSecond int64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if bytesPerSecond = min(max(bytesPerSecond, 0), int64(rateMax)); bytesPerSecond != p.budget.floors.bytesPerSecond {
-		p.budget.floors = copyFloors{bytesPerSecond: bytesPerSecond}
+func (c Copies) SetMinRate(bytesPerSecond int64) {
+	c.pacer.mu.Lock()
+	defer c.pacer.mu.Unlock()
+	if bytesPerSecond = min(max(bytesPerSecond, 0), int64(rateMax)); bytesPerSecond != c.pacer.budget.floors.bytesPerSecond {
+		c.pacer.budget.floors = copyFloors{bytesPerSecond: bytesPerSecond}
 	}
 }
 
-// SpendOnCopy is Spend for a step of a copy.
-func (p *Pacer) SpendOnCopy(ctx context.Context, stage Stage, cost Cost, others ...raft.NodeID) error {
-	return tick.Sleep(ctx, p.book(stage, cost, others))
+// Spend is Pacer.Spend for a step of a copy.
+func (c Copies) Spend(ctx context.Context, stage Stage, cost Cost, others ...raft.NodeID) error {
+	return tick.Sleep(ctx, c.pacer.book(stage, cost, others))
 }
 
-// NewCopyScan is NewScan for the stage Checking of a copy.
-func (p *Pacer) NewCopyScan(ctx context.Context) *Scan {
-	return &Scan{pacer: p, ctx: ctx, stage: Checking}
+// NewScan is Pacer.NewScan for the stage Checking of a copy.
+func (c Copies) NewScan(ctx context.Context) *Scan {
+	return &Scan{pacer: c.pacer, ctx: ctx, stage: Checking}
 }
 
-// CopyLimit is Limit for a stage of copies.
-func (p *Pacer) CopyLimit(stage Stage, others ...raft.NodeID) Rate {
-	if p == nil {
+// Limit is Pacer.Limit for a stage of copies.
+func (c Copies) Limit(stage Stage, others ...raft.NodeID) Rate {
+	if c.pacer == nil {
 		return 0
 	}
-	now := p.lock()
-	defer p.mu.Unlock()
-	if limit := p.budget.lowestLimit(now, others); limit > 0 {
-		return max(limit, p.budget.floors.rate(stage))
+	now := c.pacer.lock()
+	defer c.pacer.mu.Unlock()
+	if limit := c.pacer.budget.lowestLimit(now, others); limit > 0 {
+		return max(limit, c.pacer.budget.floors.rate(stage))
 	}
 	return 0
 }
 
-// IsRaised reports whether the rate of SetCopyMinRate lets a stage of copies run faster than other work.
-func (p *Pacer) IsRaised(stage Stage, others ...raft.NodeID) bool {
-	if p == nil {
+// IsRaised reports whether the rate of SetMinRate lets a stage of copies run faster than other work.
+func (c Copies) IsRaised(stage Stage, others ...raft.NodeID) bool {
+	if c.pacer == nil {
 		return false
 	}
-	now := p.lock()
-	defer p.mu.Unlock()
-	limit := p.budget.lowestLimit(now, others)
-	return limit > 0 && p.budget.floors.rate(stage) > limit
+	now := c.pacer.lock()
+	defer c.pacer.mu.Unlock()
+	limit := c.pacer.budget.lowestLimit(now, others)
+	return limit > 0 && c.pacer.budget.floors.rate(stage) > limit
 }
 
-// IsBelowMinRate reports whether a stage of copies has recently been slower than the rate of SetCopyMinRate.
-func (p *Pacer) IsBelowMinRate(stage Stage) bool {
-	if p == nil {
+// IsBelowMinRate reports whether a stage of copies has recently been slower than the rate of SetMinRate.
+func (c Copies) IsBelowMinRate(stage Stage) bool {
+	if c.pacer == nil {
 		return false
 	}
-	now := p.lock()
-	defer p.mu.Unlock()
-	return p.budget.floors.rate(stage) > 0 && p.budget.floors.freeAt[stage].Before(now)
+	now := c.pacer.lock()
+	defer c.pacer.mu.Unlock()
+	return c.pacer.budget.floors.rate(stage) > 0 && c.pacer.budget.floors.freeAt[stage].Before(now)
 }

@@ -16,7 +16,7 @@
 //
 // # A minimum rate for copies
 //
-// An operator may give copies a higher floor; see [Pacer.SetCopyMinRate]. A step of a copy then goes on when the budget
+// An operator may give copies a higher floor; see [Copies.SetMinRate]. A step of a copy then goes on when the budget
 // or the floor of its [Stage] allows it, whichever is sooner. Other work keeps its part of the budget.
 //
 // # Work for other nodes

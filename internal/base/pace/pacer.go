@@ -54,10 +54,10 @@ func (p *Pacer) lock() time.Time {
 // If the step causes the same work on other nodes, such as a group's followers, Spend waits for their budgets too. It
 // waits for 2 s at most, and returns the error of ctx if that has ended.
 func (p *Pacer) Spend(ctx context.Context, cost Cost, others ...raft.NodeID) error {
-	return p.SpendOnCopy(ctx, NotACopy, cost, others...)
+	return CopiesOf(p).Spend(ctx, NotACopy, cost, others...)
 }
 
-// book is SpendOnCopy, but returns the wait.
+// book is Copies.Spend, but returns the wait.
 func (p *Pacer) book(stage Stage, cost Cost, others []raft.NodeID) time.Duration {
 	if p == nil || cost <= 0 {
 		return 0
@@ -78,7 +78,7 @@ func (p *Pacer) activateLocked() {
 }
 
 // Limit returns the rate at which work on this node and on some others may run now.
-func (p *Pacer) Limit(others ...raft.NodeID) Rate { return p.CopyLimit(NotACopy, others...) }
+func (p *Pacer) Limit(others ...raft.NodeID) Rate { return CopiesOf(p).Limit(NotACopy, others...) }
 
 // NoteRequest records that the node works for a client. It is cheap enough for every request.
 func (p *Pacer) NoteRequest() {
