@@ -119,6 +119,9 @@ func ValueIs(key string, value []byte) Compare {
 // keys that are often used together a common tag in braces, such as "cart{7}" and "order{7}". They are
 // then in the same shard.
 //
+// If several goroutines write the same key, their transactions may share these steps. Each must have no conditions, and
+// only puts, deletes, increments and appends that return no value.
+//
 // A read-only transaction returns a consistent snapshot. Without conditions it normally needs no log write.
 //
 // If one of the operations is a CommandOp, all must be. Such a transaction has no Else. If it has one of the

@@ -30,6 +30,8 @@ type Stats struct {
 
 	// TxnsCommitted counts the multi-shard transactions that a group led by this node has decided to commit.
 	TxnsCommitted uint64
+	// TxnBundles counts the commits that several of these transactions have shared.
+	TxnBundles uint64
 	// TxnsAborted counts the aborted multi-shard transactions that had locked keys in a
 	// group led by this node.
 	TxnsAborted uint64
@@ -55,9 +57,9 @@ type Stats struct {
 
 // stats are the counters behind Stats.
 type stats struct {
-	watches                               watches.Counts
-	shardsMoved                           atomic.Uint64
-	txnsCommitted, txnsAborted, lockWaits atomic.Uint64
+	watches                                           watches.Counts
+	shardsMoved                                       atomic.Uint64
+	txnsCommitted, txnBundles, txnsAborted, lockWaits atomic.Uint64
 }
 
 // Stats returns the current values.
@@ -68,6 +70,7 @@ func (s *Server) Stats() Stats {
 		ShardsMoved:      s.stats.shardsMoved.Load(),
 		Watches:          s.watches.count(),
 		TxnsCommitted:    s.stats.txnsCommitted.Load(),
+		TxnBundles:       s.stats.txnBundles.Load(),
 		TxnsAborted:      s.stats.txnsAborted.Load(),
 		LockWaits:        s.stats.lockWaits.Load(),
 		Scans:            s.scans.stats(),
@@ -191,6 +194,7 @@ func (s *stats) add(c leader.Counts) {
 	if c != (leader.Counts{}) {
 		s.lockWaits.Add(c.LockWaits)
 		s.txnsCommitted.Add(c.TxnsCommitted)
+		s.txnBundles.Add(c.TxnBundles)
 		s.txnsAborted.Add(c.TxnsAborted)
 	}
 }

@@ -26,7 +26,7 @@ type WriteID struct {
 const (
 	inFrameMarker = 0x1f << 59
 	commandShift  = 48
-	// allCommands replaces the index if all commands have the same outcome; see belowlevel4.go.
+	// allCommands replaces the index if all commands have the same outcome; see belowlevel4.go and bundles.go.
 	allCommands = 0x7ff
 )
 
@@ -99,7 +99,7 @@ type number struct {
 	session *session
 	shard   shardmap.ShardID
 	seq     uint64
-	// borrowed is true if the number belongs to the call's frame, whose response other callers may still need.
+	// borrowed is true if the number is that of a frame or bundle, whose response other callers may still need.
 	borrowed bool
 }
 

@@ -73,7 +73,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "unknown-transaction-overtaken",
 			breaks:  "a transaction with an unknown outcome cannot take effect after the next call in any shard of its home group",
-			changes: in("client/routing/lane.go", "(c.txn == nil || c.txn.isAtHome(i)) {", "i == 0 {"),
+			changes: in("client/routing/lane.go", "(c.txn == nil || carrier.txn.isAtHome(shard)) {", "shard == c.laneShards[0] {"),
 			killers: by(routing, "TestAnUnknownTransactionIsClosedBeforeTheNextCall"),
 		},
 		{

@@ -15,14 +15,17 @@ import (
 // BundleCounts counts what happens to the members of bundles. A transaction counts as a member once it has shared a
 // request with another.
 type BundleCounts struct {
-	// Reads counts the members that only read.
-	Reads int
+	Reads, Writes int
 	// Alone counts the members that were later sent alone, and Lost those that were cancelled.
 	Alone, Lost int
+	// InDoubt counts the members that ended with an unknown outcome.
+	InDoubt int
 }
 
 func (c *BundleCounts) add(o BundleCounts) {
 	c.Reads += o.Reads
+	c.Writes += o.Writes
+	c.InDoubt += o.InDoubt
 	c.Alone += o.Alone
 	c.Lost += o.Lost
 }
@@ -42,11 +45,16 @@ func (c *client) burstOfTxns() bool {
 	if c.options.FrameCalls == 0 || m == nil || m.Level < protocol.Level2 || w.txns.burstPercent == 0 || !w.chance(w.txns.burstPercent) {
 		return false
 	}
+	reads := w.chance(40)
 	for range 3 + w.rng.IntN(burstMax) {
 		o := w.txnBuilder.newTxn()
 		o.inLane = w.chance(w.profile.lanePercent / 2)
 		o.inBurst = true
-		w.txnBuilder.readTogether(o)
+		if reads {
+			w.txnBuilder.readTogether(o)
+		} else {
+			w.txnBuilder.transferFrom(o, 0, w.txnBuilder.between64(1, 9))
+		}
 		c.begin(o)
 	}
 	return true
@@ -58,6 +66,7 @@ func (c *client) watchInBurst(o *op, call *routing.Call) {
 	for _, message := range call.Request.Ops {
 		c.burstOps[message] = o
 	}
+	call.Request.SkipVersions = w.now/time.Second%2 == 0
 	if w.chance(30) {
 		call.Deadline = c.now().Add(w.between(500*time.Millisecond, 600*time.Millisecond))
 	}
@@ -87,7 +96,11 @@ func (c *client) countMembers(q *flotillav1.Request) {
 		switch {
 		case len(found) > 1 && o.sharedGroup == 0:
 			o.sharedGroup = q.GetGroup()
-			counts.Reads++
+			if o.then[0].writes() {
+				counts.Writes++
+			} else {
+				counts.Reads++
+			}
 		case len(found) == 1 && o.sharedGroup == q.GetGroup() && !o.wentAlone:
 			o.wentAlone = true
 			counts.Alone++

@@ -26,7 +26,7 @@ func TestBundles(t *testing.T) {
 	}
 	c := total.Bundles
 	t.Logf("%+v", c)
-	if *seedsFlag == 0 && min(c.Reads, c.Alone, c.Lost) == 0 {
+	if *seedsFlag == 0 && min(c.Reads, c.Writes, c.Alone, c.Lost, c.InDoubt) == 0 {
 		t.Errorf("got %+v, want some of each", c)
 	}
 }

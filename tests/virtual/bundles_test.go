@@ -2,8 +2,10 @@ package virtual
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -66,6 +68,102 @@ func TestReadsOfManyCallersShareRequests(t *testing.T) {
 		// Alone, each read takes six requests.
 		if n := int(kv.Stats().Requests - requestsBefore); n > readCount {
 			t.Errorf("%d reads took %d requests, want at most one for each", readCount, n)
+		}
+	})
+}
+
+// total returns the sum of a metric over all nodes.
+func (c *rivalry) total(series string) (n int) {
+	for i := range c.Nodes {
+		n += int(c.Metric(i, series))
+	}
+	return n
+}
+
+// TestTransactionsOnTwoHotKeysShareCommits has 60 ms between zones. One by one, only four would commit in a second.
+func TestTransactionsOnTwoHotKeysShareCommits(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
+		c := newRivalry(t, nodes)
+		kv, ctx := c.Client(), context.Background()
+		a, b, text := c.keys.Replace("$a"), c.keys.Replace("$b"), c.keys.Replace("$a/text")
+		if _, err := kv.Put(ctx, text, []byte("no number")); err != nil {
+			t.Fatal(err)
+		}
+		commitsBefore, commandsBefore := c.commits(), c.total("flotilla_commands_proposed_total")
+		var mu sync.Mutex
+		versionOf := make(map[int64]uint64)
+		txnCount := callInRounds(t, 8, func(caller int) error {
+			txn := kv.Txn().Then(client.IncrOp(a, 1), client.IncrOp(b, -1))
+			var wantErr error
+			if caller%8 == 0 {
+				txn.Then(client.IncrOp(text, 1))
+				wantErr = client.ErrNotAnInteger
+			}
+			r, err := txn.Commit(ctx)
+			if err != nil {
+				return err
+			}
+			if !errors.Is(r.Err(), wantErr) || r.Results[0].Number != -r.Results[1].Number {
+				return fmt.Errorf("got %+v, want opposite numbers and the error %v", r.Results, wantErr)
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			versionOf[r.Results[0].Number] = r.Results[0].Item.Version
+			return nil
+		})
+		for n := range int64(txnCount) {
+			if versionOf[n+1] <= versionOf[n] {
+				t.Fatalf("the values %d and %d have the versions %d and %d", n, n+1, versionOf[n], versionOf[n+1])
+			}
+		}
+		if n := c.commits() - commitsBefore; n != txnCount {
+			t.Errorf("the metric has counted %d of %d transactions", n, txnCount)
+		}
+		if n := c.total("flotilla_transaction_bundles_total"); n == 0 || n > txnCount/16 {
+			t.Errorf("%d transactions took %d bundles", txnCount, n)
+		}
+		// Alone, each takes at least three.
+		if n := c.total("flotilla_commands_proposed_total") - commandsBefore; n > txnCount/3 {
+			t.Errorf("%d transactions took %d log commands", txnCount, n)
+		}
+	})
+}
+
+// TestHotKeysSurviveCancelledCalls cancels a call now and then. Its bundle must not fall apart into single transactions,
+// which would time out.
+func TestHotKeysSurviveCancelledCalls(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
+		c := newRivalry(t, nodes)
+		kv, ctx := c.Client(), context.Background()
+		a, b := c.keys.Replace("$a"), c.keys.Replace("$b")
+		var calls, applied atomic.Int64
+		callInRounds(t, 8, func(int) error {
+			callCtx, cancel := context.WithCancel(ctx)
+			defer cancel()
+			if n := calls.Add(1); n%50 == 0 {
+				time.AfterFunc(time.Duration(n)*time.Millisecond+100*time.Millisecond, cancel)
+			}
+			_, err := kv.Txn().Then(client.IncrOp(a, 1), client.IncrOp(b, 1)).Commit(callCtx)
+			if unknown, ok := errors.AsType[*client.UnknownOutcomeError](err); ok && callCtx.Err() != nil {
+				outcome, err := kv.Outcome(ctx, unknown.Write)
+				if outcome == client.Applied {
+					applied.Add(1)
+				}
+				return err
+			}
+			if err == nil {
+				applied.Add(1)
+			} else if callCtx.Err() == nil {
+				return err
+			}
+			return nil
+		})
+		for _, key := range []string{a, b} {
+			if item, err := kv.Get(ctx, key); string(item.Value) != fmt.Sprint(applied.Load()) {
+				t.Errorf("%s is %q (%v), want %d", key, item.Value, err, applied.Load())
+			}
 		}
 	})
 }

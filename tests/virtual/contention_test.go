@@ -56,12 +56,7 @@ func (c *rivalry) repeat(clientCount int, commands string, goesOn func(round int
 }
 
 // commits returns the number of transactions so far.
-func (c *rivalry) commits() (n int) {
-	for i := range c.Nodes {
-		n += int(c.Metric(i, "flotilla_transactions_committed_total"))
-	}
-	return n
-}
+func (c *rivalry) commits() int { return c.total("flotilla_transactions_committed_total") }
 
 func fourRounds(round int) bool { return round < 4 }
 

@@ -261,5 +261,5 @@ const TickInterval = 50 * time.Millisecond
 
 // Counts are events for the metrics.
 type Counts struct {
-	LockWaits, TxnsCommitted, TxnsAborted uint64
+	LockWaits, TxnsCommitted, TxnsAborted, TxnBundles uint64
 }

@@ -125,6 +125,8 @@ type TxnOptions struct {
 	RunsPrograms bool
 	// WantsResults is true if the answer to a Decide must include the participants' results.
 	WantsResults bool
+	// Members is the number of transactions in a Decide that is a bundle. Otherwise it is 0 or 1.
+	Members int
 	// TakesOffer is true if a Prepare may be refused with Refusal.OffersToDecide; see hot_keys.go.
 	TakesOffer bool
 	// TakesBatchOffer is true if a Prepare may be refused with Refusal.OffersBatch.

@@ -154,7 +154,10 @@ func (g *Group) isWaiting(txn *openTxn) bool {
 func (g *Group) answerDecide(r *Request, a *machine.Answer) {
 	isCommitted := a.Refused == machine.CodeOK && a.Verdict != machine.VerdictAborted
 	if isCommitted && !a.Replayed {
-		g.out.Counts.TxnsCommitted++
+		g.out.Counts.TxnsCommitted += uint64(max(r.Txn.Members, 1))
+		if r.Txn.Members > 1 {
+			g.out.Counts.TxnBundles++
+		}
 	}
 	switch {
 	case !isCommitted || !r.Txn.WantsResults || len(r.Txn.participants) == 0:

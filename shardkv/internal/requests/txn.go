@@ -31,6 +31,8 @@ type TxnStep struct {
 	TakesOffer, TakesBatchOffer, Yields bool
 	// Ticket identifies the fences that the step sets and passes, or lifts.
 	Ticket uint64
+	// Members is the number of transactions in a Decide that is a bundle. Otherwise it is 0 or 1.
+	Members int
 	// LiftsFences is true if the step only ends the fences of Ticket.
 	LiftsFences bool
 }
@@ -130,6 +132,11 @@ func decodeTxn(q *flotillav1.Request, r Request, sharding shardmap.Sharding) (Re
 	case flotillav1.Txn_DECIDE:
 		step.Command = &machine.Decide{Shard: r.Shard, Session: c.session(q.Session), Moment: q.Moment,
 			Verdict: c.verdict(t.Verdict, flotillav1.Txn_COMPARED), Participants: c.participants(t.Participants), Parts: c.parts(t.Parts), Programs: c.programs(t.Parts)}
+		// Each member has an operation at the home. The limit keeps a client from inflating the metric.
+		for _, p := range t.Parts {
+			step.Members += len(p.GetOps())
+		}
+		step.Members = int(min(uint32(step.Members), t.Members))
 	case flotillav1.Txn_RESOLVE:
 		step.Command = &machine.Resolve{Number: c.numberInRequestShard("participant", t.Participant), Moment: q.Moment, Verdict: c.verdict(t.Verdict, flotillav1.Txn_ABORTED)}
 	case flotillav1.Txn_ASK:

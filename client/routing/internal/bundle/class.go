@@ -1,6 +1,8 @@
 package bundle
 
 import (
+	"cmp"
+	"slices"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
@@ -15,33 +17,116 @@ type Candidate struct {
 	// Ops is the number of its operations, and Bytes is the size of its request.
 	Ops, Bytes int
 	Deadline   time.Time
+	// WrittenKeys is empty for a read. The scheduler may reorder it.
+	WrittenKeys []Key
+	// Results says which results of a write the caller needs.
+	Results Results
 	// MustGoAlone is true if it only counts as load, for example because one of its shards is moving.
 	MustGoAlone bool
 }
 
+// Key identifies a key. Two keys with the same hash count as one, which only costs time.
+type Key struct {
+	Group raft.GroupID
+	Hash  uint64
+}
+
+// Results says which versions a write need not return. It may end sooner without them.
+type Results struct{ SkipsPutVersions, SkipsAllVersions bool }
+
 // Limits of sizes. A larger candidate goes alone, and a full bundle is sent at once.
 const (
-	memberOpsMax   = 1 << 10
+	MemberOpsMax   = 1 << 10
 	memberBytesMax = 64 << 10
 	bundleOpsMax   = 4 << 10
 	bundleBytesMax = 256 << 10
+	// writeWeight is how many times an operation of a write counts, because a bundle of writes keeps its keys locked.
+	writeWeight = 4
 )
 
 // class is what the members of a bundle have in common.
 type class struct {
 	// groups is a hash of their groups. It is 0 for reads that use most groups.
 	groups uint64
+
+	// The other fields are for writes.
+	hotKey Key
+	// isHotElsewhere is true if another group has a hot key too.
+	isHotElsewhere bool
+	results        Results
 }
 
-// classOf returns the class of a candidate. ok is false if a bundle would save it nothing.
-func classOf(c *Candidate) (_ class, ok bool) {
-	switch {
-	case len(c.Groups) < 2 || c.Ops > memberOpsMax || c.Bytes > memberBytesMax:
-		return class{}, false
-	case 2*len(c.Groups) > c.ClusterGroups:
-		return class{}, true
+func (c *Candidate) isWrite() bool { return len(c.WrittenKeys) > 0 }
+
+// weight is the number of operations that count towards the limits.
+func (c *Candidate) weight() int {
+	if c.isWrite() {
+		return writeWeight * c.Ops
 	}
-	return class{groups: hashOf(c.Groups)}, true
+	return c.Ops
+}
+
+// mayGain reports whether a bundle could save a candidate any work. A transaction of one group is only one request.
+func (c *Candidate) mayGain() bool {
+	return len(c.Groups) > 1 && c.weight() <= MemberOpsMax && c.Bytes <= memberBytesMax
+}
+
+func classOfRead(c *Candidate) class {
+	if 2*len(c.Groups) > c.ClusterGroups {
+		return class{}
+	}
+	return class{groups: hashOf(c.Groups)}
+}
+
+// keyUsers counts the writes in progress that use each key.
+type keyUsers map[Key]keyUse
+
+type keyUse struct {
+	users int
+	// isHot stays true until no user is left. Otherwise the first calls after each bundle would go alone.
+	isHot bool
+}
+
+// add counts a write, and returns its distinct keys in the order of their groups.
+func (u keyUsers) add(keys []Key, usersMin int) []Key {
+	slices.SortFunc(keys, func(a, b Key) int { return cmp.Or(cmp.Compare(a.Group, b.Group), cmp.Compare(a.Hash, b.Hash)) })
+	keys = slices.Clone(slices.Compact(keys))
+	for _, key := range keys {
+		use := u[key]
+		use.users++
+		use.isHot = use.isHot || use.users >= usersMin
+		u[key] = use
+	}
+	return keys
+}
+
+func (u keyUsers) remove(keys []Key) {
+	for _, key := range keys {
+		if use := u[key]; use.users > 1 {
+			use.users--
+			u[key] = use
+		} else {
+			delete(u, key)
+		}
+	}
+}
+
+// classOfWrite returns the class of a write whose keys add has returned. Its hot key is the one with the most users in the
+// lowest group that has any. ok is false if no participant has a hot key: the home, which is the highest group, takes no
+// locks.
+func (u keyUsers) classOfWrite(c *Candidate, keys []Key) (_ class, ok bool) {
+	result := class{groups: hashOf(c.Groups), results: c.Results}
+	usersMax := 0
+	for _, key := range keys {
+		switch use := u[key]; {
+		case !use.isHot:
+		case usersMax > 0 && key.Group != result.hotKey.Group:
+			result.isHotElsewhere = true
+		case use.users > usersMax:
+			result.hotKey, usersMax = key, use.users
+		}
+	}
+	return result, usersMax > 0 && result.hotKey.Group != c.Groups[len(c.Groups)-1]
 }
 
 // hashOf is FNV-1a, with a group in place of a byte. A collision only lets two classes share bundles.

@@ -12,4 +12,17 @@
 //   - A bundle waits for the previous one for at most 20 ms, or a third of the usual duration.
 //   - A member waits for keys and groups that only others need. So it leaves if its bundle is unusually slow.
 //   - If a bundle serves less than half of its members, the class makes no bundles for a second.
+//
+// # Writes
+//
+// A participant locks its keys until the transaction is decided, so transactions on one key run one by one. A key becomes
+// hot if several writes in progress use it. Writes form a class if they have the same groups, and the same hot key at a
+// participant. So none is in doubt because of a group that it does not need. Other writes are not bundled.
+//
+//   - If the members have hot keys in several groups, a bundle waits until the previous one has ended, or for a quarter
+//     of their time.
+//   - Otherwise it waits like a bundle of reads, and is made only while such writes are fast. In a slow queue, the group
+//     of the key offers to decide them, which needs no lock at all.
+//   - If the hot key is in the lowest group, a member stays until its deadline. Alone, it would wait for the other
+//     members too, because they all lock that key first. Otherwise it leaves after half of its time.
 package bundle

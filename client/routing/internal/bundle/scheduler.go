@@ -4,6 +4,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
 )
 
 const (
@@ -16,8 +18,10 @@ const (
 	patienceFactor = 4
 	// timeLeftMin is how much time a candidate must have left, so that it can still go alone after a bundle.
 	timeLeftMin = 2 * patienceMin
-	// pause is how long a class makes no bundles after one has served too few members.
+	// pause is how long a class of reads makes no bundles after one has served too few members.
 	pause = time.Second
+	// offerAfter is how long a Prepare waits for a key before its group offers to decide the transaction.
+	offerAfter = 150 * time.Millisecond
 	// idleQueuesMin is how many queues without calls are always kept.
 	idleQueuesMin = 64
 )
@@ -26,10 +30,12 @@ const (
 // bundle that the caller must send now and pass to End later.
 type Scheduler[M any] struct {
 	// CallsMin is how many calls of a class must be in progress before they share bundles, the next one included.
+	// For writes, it is how many must use a key.
 	CallsMin int
 	// IsEager is for simulations, which have few calls and many faults. It turns off busyOps and pauses.
 	IsEager bool
 
+	users  keyUsers
 	queues map[class]*queue[M]
 	// sweepAt is the number of queues at which those without calls are removed.
 	sweepAt int
@@ -37,6 +43,7 @@ type Scheduler[M any] struct {
 
 // queue is the state of a class.
 type queue[M any] struct {
+	class
 	// calls counts the calls in progress, including those that go alone. ops counts their operations.
 	calls, ops int
 	// busyUntil is the time until which calls join regardless of the load. Without it, the first calls after each
@@ -68,6 +75,8 @@ type Seat[M any] struct {
 	// bundle is nil unless the call is a member.
 	bundle     *Bundle[M]
 	ops, bytes int
+	// keys lists the keys for which a write is counted.
+	keys []Key
 	// startedAt is when the call joined its bundle, or began to go alone.
 	startedAt time.Time
 	// sendBy is the latest time for sending its bundle, and leaveAt is when it stops waiting for the results.
@@ -76,26 +85,67 @@ type Seat[M any] struct {
 
 // Enter counts a call as load until Exit, and makes it a member if that pays; see Seat.IsMember.
 func (s *Scheduler[M]) Enter(now time.Time, seat *Seat[M], call M, c *Candidate) *Bundle[M] {
-	class, ok := classOf(c)
-	if !ok {
+	if !c.mayGain() {
 		return nil
 	}
-	q := s.queueOf(class)
-	*seat = Seat[M]{call: call, queue: q, ops: c.Ops, bytes: c.Bytes, startedAt: now}
-	q.calls++
-	q.ops += c.Ops
+	*seat = Seat[M]{call: call, ops: c.weight(), bytes: c.Bytes, startedAt: now}
+	var isWorthwhile bool
+	if c.isWrite() {
+		isWorthwhile = s.enterWrite(now, seat, c)
+	} else {
+		isWorthwhile = s.enterRead(now, seat, c)
+	}
+	if !isWorthwhile || c.MustGoAlone || c.Deadline.Sub(now) < timeLeftMin {
+		return nil
+	}
+	return seat.queue.add(seat)
+}
+
+// enterRead counts a read and sets its time limits. It reports whether its class makes bundles now.
+func (s *Scheduler[M]) enterRead(now time.Time, seat *Seat[M], c *Candidate) bool {
+	q := s.count(seat, classOfRead(c))
 	if q.calls >= s.CallsMin && (q.ops >= busyOps || s.IsEager) {
 		q.busyUntil = now.Add(fillTime)
 	}
 	timeLeft := c.Deadline.Sub(now)
-	isPaused := now.Before(q.pausedUntil) && !s.IsEager
-	if !now.Before(q.busyUntil) || isPaused || c.MustGoAlone || timeLeft < timeLeftMin {
-		return nil
-	}
-	seat.sendBy = now.Add(min(max(fillTime, q.usualDuration/3), timeLeft/4))
+	seat.sendBy = now.Add(min(q.fillTime(), timeLeft/4))
 	seat.leaveAt = now.Add(min(max(patienceMin, patienceFactor*q.usualDuration), timeLeft/2))
-	return q.add(seat)
+	return now.Before(q.busyUntil) && (s.IsEager || !now.Before(q.pausedUntil))
 }
+
+// enterWrite counts a write and sets its time limits. It reports whether a bundle would help it.
+func (s *Scheduler[M]) enterWrite(now time.Time, seat *Seat[M], c *Candidate) bool {
+	if s.users == nil {
+		s.users = make(keyUsers)
+	}
+	seat.keys = s.users.add(c.WrittenKeys, s.CallsMin)
+	class, isHot := s.users.classOfWrite(c, seat.keys)
+	if !isHot {
+		return false
+	}
+	q := s.count(seat, class)
+	timeLeft := c.Deadline.Sub(now)
+	seat.sendBy = now.Add(timeLeft / 4)
+	if !class.isHotElsewhere {
+		seat.sendBy = now.Add(min(q.fillTime(), timeLeft/4))
+	}
+	seat.leaveAt = c.Deadline
+	if class.hotKey.Group != c.Groups[0] {
+		seat.leaveAt = now.Add(timeLeft / 2)
+	}
+	return class.isHotElsewhere || q.usualDuration < offerAfter
+}
+
+// count adds a call to the load of a class.
+func (s *Scheduler[M]) count(seat *Seat[M], c class) *queue[M] {
+	q := s.queueOf(c)
+	q.calls++
+	q.ops += seat.ops
+	seat.queue = q
+	return q
+}
+
+func (q *queue[M]) fillTime() time.Duration { return max(fillTime, q.usualDuration/3) }
 
 // queueOf returns the queue of a class, and makes it if necessary. The number of queues is bounded by the number of
 // calls, although a large cluster has countless classes.
@@ -110,7 +160,7 @@ func (s *Scheduler[M]) queueOf(c class) *queue[M] {
 		maps.DeleteFunc(s.queues, func(_ class, q *queue[M]) bool { return q.calls == 0 })
 		s.sweepAt = 2*len(s.queues) + idleQueuesMin
 	}
-	q := new(queue[M])
+	q := &queue[M]{class: c}
 	s.queues[c] = q
 	return q
 }
@@ -146,6 +196,8 @@ func (q *queue[M]) seal() *Bundle[M] {
 
 // Exit records that a call has ended. It does nothing if the call is not counted.
 func (s *Scheduler[M]) Exit(now time.Time, seat *Seat[M], hasSucceeded bool) {
+	s.users.remove(seat.keys)
+	seat.keys = nil
 	q := seat.queue
 	if q == nil {
 		return
@@ -199,6 +251,9 @@ func (seat *Seat[M]) Leave(now time.Time) {
 		b.queue.open = nil
 	}
 }
+
+// HasGroups reports whether the members of a bundle of writes had exactly the given groups when they joined.
+func (b *Bundle[M]) HasGroups(groups []raft.GroupID) bool { return b.queue.groups == hashOf(groups) }
 
 // Len returns the number of members.
 func (b *Bundle[M]) Len() int { return len(b.seats) }

@@ -117,7 +117,7 @@ func TestWhichCandidatesGoAlone(t *testing.T) {
 	r := newRig(t)
 	for _, edit := range []func(*Candidate){
 		func(c *Candidate) { c.Groups = c.Groups[:1] },
-		func(c *Candidate) { c.Ops = memberOpsMax + 1 },
+		func(c *Candidate) { c.Ops = MemberOpsMax + 1 },
 		func(c *Candidate) { c.Bytes = memberBytesMax + 1 },
 		func(c *Candidate) { c.Deadline = r.now.Add(timeLeftMin - 1) },
 		func(c *Candidate) { c.MustGoAlone = true },
@@ -129,7 +129,7 @@ func TestWhichCandidatesGoAlone(t *testing.T) {
 }
 
 func TestAFullBundleIsSentAtOnce(t *testing.T) {
-	for _, size := range [][2]int{{memberOpsMax, 1}, {1, memberBytesMax}} {
+	for _, size := range [][2]int{{MemberOpsMax, 1}, {1, memberBytesMax}} {
 		r := newRig(t)
 		c := r.read(2, 3)
 		c.Ops, c.Bytes = size[0], size[1]
