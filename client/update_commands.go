@@ -101,7 +101,8 @@ func (tx *Tx) observe(op Op) (Reply, error) {
 	}
 	k := tx.keyState(op.key)
 	k.isObserved = true
-	defer tx.turns.endRead(tx.turns.beginRead())
+	tx.turns.beginRead()
+	defer tx.turns.startClock()
 	result, err := tx.rehearse(&txStep{op: op, awaitsReply: true})
 	if err != nil {
 		tx.err = op.wrapError(err)

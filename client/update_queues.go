@@ -30,6 +30,9 @@ type turnQueue struct {
 	key     turnKey
 	holder  *turn
 	waiters []*turn
+	// latePrefix is a number of leading waiters that are all late. It keeps first from visiting them again, which would
+	// make startNext quadratic.
+	latePrefix int
 }
 
 // turn is the place of one attempt in the queues of its keys.
@@ -126,8 +129,10 @@ func (qs *turnQueues) leave(t *turn, duration, delay time.Duration) {
 // delayedQueues returns the queues of a holder, and those that are reserved by a turn that waits for it.
 func (t *turn) delayedQueues() []*turnQueue {
 	queues := slices.Clone(t.queues)
+	var reservers []*turn
 	for _, q := range t.queues {
-		if w := q.reserver(); w != nil {
+		if w := q.reserver(); w != nil && !slices.Contains(reservers, w) {
+			reservers = append(reservers, w)
 			queues = append(queues, w.queues...)
 		}
 	}
@@ -185,12 +190,15 @@ func (t *turn) remove() {
 func (q *turnQueue) removeWaiter(t *turn) {
 	i := slices.Index(q.waiters, t)
 	q.waiters = slices.Delete(q.waiters, i, i+1)
+	if i < q.latePrefix {
+		q.latePrefix--
+	}
 }
 
 // first returns the oldest waiter that is not late, or nil.
 func (q *turnQueue) first() *turn {
-	for _, w := range q.waiters {
-		if !w.isLate {
+	for ; q.latePrefix < len(q.waiters); q.latePrefix++ {
+		if w := q.waiters[q.latePrefix]; !w.isLate {
 			return w
 		}
 	}

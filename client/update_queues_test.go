@@ -63,6 +63,11 @@ func TestTurnQueuesNeverStallAndEndEmpty(t *testing.T) {
 		if slices.ContainsFunc(turns, (*turn).canStart) {
 			t.Fatalf("step %d: a waiter could have started", step)
 		}
+		for _, q := range qs.queues {
+			if slices.ContainsFunc(q.waiters[:q.latePrefix], func(w *turn) bool { return !w.isLate }) {
+				t.Fatalf("step %d: a queue skips a waiter that is not late", step)
+			}
+		}
 	}
 	if qs.queues != nil {
 		t.Errorf("%d queues are left", len(qs.queues))

@@ -22,13 +22,15 @@ type turnBench struct {
 	*nodetest.Cluster
 	t  *testing.T
 	kv *client.Client
+	// tags has a key of each group.
+	tags []string
 }
 
 func withTurnBench(t *testing.T, test func(b turnBench)) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Bootstrap(1, cluster.Shape{Shards: shards, Groups: 2, Replicas: 1})
-		b := turnBench{c, t, clientAt(t, c, benchIP, client.Options{})}
+		b := turnBench{c, t, clientAt(t, c, benchIP, client.Options{}), keyOfEachGroup(c)}
 		mustSucceed(t, b.kv.Update(t.Context(), func(tx *client.Tx) error { return addTo(tx, "first", 1) }))
 		test(b)
 	})
@@ -89,11 +91,12 @@ func (b turnBench) wantAtMost(what string, got, limit float64) {
 	}
 }
 
-// inTurn runs an Update that increments a key, and makes its first attempt fail. The later attempts also call f.
+// inTurn runs an Update that reads both groups and increments a key, and makes its first attempt fail. The later
+// attempts also call f.
 func (b turnBench) inTurn(ctx context.Context, kv *client.Client, key string, f func(*client.Tx)) error {
 	attempts := 0
 	return kv.Update(ctx, func(tx *client.Tx) error {
-		err := addTo(tx, key, 1)
+		err := errors.Join(tx.Prefetch(b.tags[0], b.tags[1], key), addTo(tx, key, 1))
 		if attempts++; attempts == 1 {
 			_, err = kv.Incr(ctx, key, 1)
 		} else {
@@ -135,7 +138,7 @@ func TestSkewedUpdatesNeedFewAttempts(t *testing.T) {
 		}
 		b.wantAtMost("attempts of a transfer", b.crowd(clients, 64, 10, transfer), 1.8)
 		b.wantAtMost("attempts on a field", b.crowd(clients, 32, 4, func(tx *client.Tx, _ int, _ *rand.Rand) error {
-			return addToField(tx, "hash", "field")
+			return errors.Join(tx.Prefetch(b.tags...), addToField(tx, "hash", "field"))
 		}), 3.5)
 		for i := range 7 {
 			clients = append(clients, clientAt(b.t, b.Cluster, fmt.Sprint("10.2.1.", i+1), client.Options{}))
@@ -175,7 +178,7 @@ func TestOnlyRivalsWaitForATurn(t *testing.T) {
 		began := time.Now()
 		b.crowd([]*client.Client{b.kv}, 64, 1, func(tx *client.Tx, caller int, _ *rand.Rand) error {
 			time.Sleep(20 * time.Millisecond)
-			return addToField(tx, "hash", fmt.Sprint(caller/2))
+			return errors.Join(tx.Prefetch(b.tags...), addToField(tx, "hash", fmt.Sprint(caller/2)))
 		})
 		b.wantAtMost("seconds on 32 fields", time.Since(began).Seconds(), 0.3)
 	})
@@ -244,10 +247,44 @@ func TestAnUpdateStopsWaitingForItsTurn(t *testing.T) {
 	})
 }
 
+func TestUpdatesOfOneGroupTakeNoTurns(t *testing.T) {
+	withTurnBench(t, func(b turnBench) {
+		// The first nested Update causes a conflict. The second would have to wait if the outer one then had a turn.
+		attempts := 0
+		mustSucceed(b.t, b.kv.Update(b.t.Context(), func(tx *client.Tx) error {
+			err := addTo(tx, "key", 1)
+			if attempts++; attempts <= 2 {
+				b.wantAtMost("seconds of a nested Update", b.secondsOf(b.kv, incrementOf("key")), 0.05)
+			}
+			return err
+		}))
+	})
+}
+
+func TestAnUpdateWithTooManyKeysForATurnDoesNotGiveWay(t *testing.T) {
+	withTurnBench(t, func(b turnBench) {
+		keys := make([]string, 64)
+		for i := range keys {
+			keys[i] = fmt.Sprint(i)
+		}
+		b.block(b.kv, keys[0])
+		attempts := 0
+		mustSucceed(b.t, b.kv.Update(b.t.Context(), func(tx *client.Tx) error {
+			attempts++
+			err := tx.Prefetch(keys...)
+			for _, key := range keys {
+				err = errors.Join(err, addTo(tx, key, 1))
+			}
+			return errors.Join(err, addToField(tx, "hash", "field"))
+		}))
+		b.wantAtMost("attempts", float64(attempts), 1)
+	})
+}
+
 // TestDistantUpdatesKeepCommitting has a round trip of 60 ms, and more callers than can commit before their deadlines.
 func TestDistantUpdatesKeepCommitting(t *testing.T) {
 	withTurnBench(t, func(b turnBench) {
-		tags := keyOfEachGroup(b.Cluster)
+		tags := b.tags
 		b.Net.SetDelay(benchIP, b.Nodes[0].Host, 30*time.Millisecond)
 		b.Net.SetDelay(b.Nodes[0].Host, benchIP, 30*time.Millisecond)
 		transfer := func(tx *client.Tx) error { return errors.Join(addTo(tx, tags[0], 1), addTo(tx, tags[1], -1)) }
