@@ -217,3 +217,42 @@ func TestAStuckKeyOfOneMemberDelaysOtherWritesForHalfOfTheirTime(t *testing.T) {
 		}
 	}
 }
+
+func TestABundleDoesNotWaitForTheKeyOfAMemberThatHasLeft(t *testing.T) {
+	b := bundleBench(t)
+	members := b.bundleWrites(nil)
+	decide := b.acceptPrepares(0, 3)
+	b.cancel(members[0], true /* mayHaveEffect */)
+	b.answer(decide, flotillav1.Code_BUSY, keyIsLocked)
+	b.acceptAbort()
+	b.commit(b.acceptPrepares(0, 3))
+	b.expectVersions(members[1], 31, 1)
+	b.expectVersions(members[2], 2, 32)
+	b.expectIdle()
+}
+
+func TestAWriteJoinsABundleIfItsKeyHasBecomeHot(t *testing.T) {
+	b := bundleBench(t)
+	b.r.bundler.scheduler.CallsMin = 2
+	early := b.submit(puts(0, 3))
+	alone := b.stepToShard(0, flotillav1.Txn_PREPARE)
+	b.submit(puts(0, 3))
+	late := b.submit(puts(0, 3))
+	b.answer(alone, flotillav1.Code_BUSY, keyIsLocked)
+	b.commit(b.acceptPrepares(0, 3))
+	b.expectSuccess()
+	b.commit(b.acceptPrepares(0, 3))
+	b.expectVersions(late, 1, 31)
+	b.expectVersions(early, 2, 32)
+	b.expectIdle()
+}
+
+func TestTheMemberOfARefusedBundleStaysAlone(t *testing.T) {
+	b := bundleBench(t)
+	b.bundleWrites(nil)
+	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_INVALID)
+	for range 3 {
+		b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_BUSY, keyIsLocked)
+	}
+	b.expectPrepares(1, 1, 1)
+}

@@ -41,7 +41,7 @@ func bundleMutants() []*mutant {
 		{
 			name:    "bundle-repeats-a-lost-write",
 			breaks:  "a member with an unknown outcome takes effect only under the number that its caller knows",
-			changes: in(glue, "t.bundle.doubted != nil || ", ""),
+			changes: in(glue, "return t.hasMemberInDoubt() || ", "return "),
 			killers: by(routing, "TestABundleWithAMemberInDoubtMakesNoFurtherAttempt"),
 		},
 		{
@@ -61,6 +61,24 @@ func bundleMutants() []*mutant {
 			breaks:  "a cancelled call does not make the other writes of a hot key queue one by one",
 			changes: in(glue, "const bundlesMax = 3", "const bundlesMax = 1"),
 			killers: by(routing, "TestAWriteThatEndsBeforeTheDecideDissolvesItsBundle"),
+		},
+		{
+			name:    "bundle-waits-for-a-lost-member",
+			breaks:  "a locked key of a member that has ended does not make the others time out",
+			changes: in("client/routing/transaction.go", "t.hasMemberInDoubt() && !t.inDoubt {", "t.hasMemberInDoubt() && false {"),
+			killers: by(routing, "TestABundleDoesNotWaitForTheKeyOfAMemberThatHasLeft"),
+		},
+		{
+			name:    "bundle-misses-early-writes",
+			breaks:  "writes that began before their key was hot do not time out",
+			changes: in(glue, "dissolvedCount == 0 &&", "dissolvedCount < 0 &&"),
+			killers: by("./tests/virtual", "TestEightClientsShareTwoHotKeysWithoutTimeouts"),
+		},
+		{
+			name:    "bundle-takes-a-refused-write-again",
+			breaks:  "the members of a refused bundle go alone until each has its own error",
+			changes: in(glue, "dissolvedCount == 0 &&", "dissolvedCount >= 0 &&"),
+			killers: by(routing, "TestTheMemberOfARefusedBundleStaysAlone"),
 		},
 		{
 			name:    "bundle-keeps-a-stray-member",

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
+
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
@@ -80,12 +82,23 @@ func (c *rivalry) total(series string) (n int) {
 	return n
 }
 
-// TestTransactionsOnTwoHotKeysShareCommits has 60 ms between zones. One by one, only four would commit in a second.
+// defaultClient returns a client with the default timeout of ten seconds.
+func (c *rivalry) defaultClient() *client.Client {
+	kv, err := client.New(client.Options{Servers: c.Servers(), Dialer: &client.GRPCDialer{Options: []grpc.DialOption{c.DialOption()}}})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	c.t.Cleanup(func() { kv.Close() })
+	return kv
+}
+
+// TestTransactionsOnTwoHotKeysShareCommits has 60 ms between zones. One by one, only four would commit in a second, and
+// many would time out.
 func TestTransactionsOnTwoHotKeysShareCommits(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
 		c := newRivalry(t, nodes)
-		kv, ctx := c.Client(), context.Background()
+		kv, ctx := c.defaultClient(), context.Background()
 		a, b, text := c.keys.Replace("$a"), c.keys.Replace("$b"), c.keys.Replace("$a/text")
 		if _, err := kv.Put(ctx, text, []byte("no number")); err != nil {
 			t.Fatal(err)
@@ -126,6 +139,53 @@ func TestTransactionsOnTwoHotKeysShareCommits(t *testing.T) {
 		// Alone, each takes at least three.
 		if n := c.total("flotilla_commands_proposed_total") - commandsBefore; n > txnCount/3 {
 			t.Errorf("%d transactions took %d log commands", txnCount, n)
+		}
+	})
+}
+
+// TestEightClientsShareTwoHotKeysWithoutTimeouts starts all calls at once. So the first calls of each client are sent before
+// it knows that the keys are hot.
+func TestEightClientsShareTwoHotKeysWithoutTimeouts(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
+		c := newRivalry(t, nodes)
+		var clients [8]*client.Client
+		for i := range clients {
+			clients[i] = c.defaultClient()
+		}
+		a, b := c.keys.Replace("$a"), c.keys.Replace("$b")
+		callInRounds(t, 3, func(caller int) error {
+			_, err := clients[caller%8].Txn().Then(client.IncrOp(a, 1), client.IncrOp(b, 1)).Commit(t.Context())
+			return err
+		})
+	})
+}
+
+// TestMembersOfBundlesHaveTheirOwnRights has a user whose rate is also too low for a whole bundle at once.
+func TestMembersOfBundlesHaveTheirOwnRights(t *testing.T) {
+	withBatchUser(t, 1, func(t *testing.T, m *batchCluster) {
+		tags := keyOfEachGroup(m.Cluster)
+		m.set("batch resetkeys ~*open max-rate=100")
+		kv := m.goClient("batch", time.Minute)
+		a, b := tags[0]+"open", tags[1]+"open"
+		for _, opOf := range []func(string) client.Op{func(key string) client.Op { return client.IncrOp(key, 1) }, client.GetOp} {
+			callInRounds(t, 1, func(caller int) error {
+				txn := kv.Txn().Then(opOf(a), opOf(b), opOf(a), opOf(b))
+				var want error
+				if caller%8 == 0 {
+					txn.Then(opOf(tags[caller/8%2] + "closed"))
+					want = client.ErrDenied
+				}
+				if _, err := txn.Commit(t.Context()); !errors.Is(err, want) {
+					return fmt.Errorf("got the error %v, want %v", err, want)
+				}
+				return nil
+			})
+		}
+		for _, key := range []string{a, b} {
+			if item, err := kv.Get(t.Context(), key); string(item.Value) != "112" {
+				t.Errorf("%s is %q (%v), want 2 for each of the 56 permitted calls", key, item.Value, err)
+			}
 		}
 	})
 }
