@@ -81,6 +81,12 @@ func bundleMutants() []*mutant {
 			killers: by(routing, "TestTheMemberOfARefusedBundleStaysAlone"),
 		},
 		{
+			name:    "bundle-member-gets-another-groups-error",
+			breaks:  "a refused transaction reports its refusal, and not why another step is retried",
+			changes: in("client/routing/transaction.go", "\t\tfailure.setDetail(f.detail())\n", ""),
+			killers: by(routing, "TestARefusalIsNotHiddenByTheRetryOfAnotherStep"),
+		},
+		{
 			name:    "bundle-keeps-a-stray-member",
 			breaks:  "no member depends on a group that it does not need",
 			changes: in(glue, "return !t.bundle.HasGroups(groups)", "return false"),
