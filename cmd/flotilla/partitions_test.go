@@ -195,7 +195,7 @@ func TestPartitionsRefusesNonsense(t *testing.T) {
 		for line, want := range map[string]string{
 			"": "missing subcommand", "show": "missing SET", "show a/b": "the name of a set", "drain {a} b": "the name of a set",
 			"show carts --all --key k": "cannot be used together", "show carts -o yaml": "want table or json",
-			"show carts --keys base64 --key ?": "want base64", "drain carts": "missing WORKER", "drain carts a --timeout -1s": "positive",
+			"show carts --keys base64 --key ?": "want base64", "drain carts": "missing WORKER", "drain carts a --timeout -1s": "want 0 or more",
 			"move carts a 1": "want a number", "move carts 99999999999999999999 a": "want a number", "unpin carts 1.5": "want a number",
 			"unpin carts": "want either", "unpin carts 1 --all": "want either",
 		} {
