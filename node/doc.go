@@ -13,7 +13,7 @@
 //
 // # Terms
 //
-// docs/internals/architecture.md has the terms of the whole project. These matter here:
+// docs/internals/terms.md has the terms of the whole project. These matter here:
 //
 //   - The host (package multiraft) runs all replicas of the node. In an address, a host is a name or an IP address.
 //   - The controller (package shardctrler) is the node's part of the config group's work. It holds the

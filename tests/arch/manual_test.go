@@ -27,8 +27,8 @@ func TestTheArchitectureNamesExistingCode(t *testing.T) {
 		}
 	})
 	checked := 0
-	for _, path := range []string{"docs/internals/architecture.md", "docs/internals/write-path.md"} {
-		page, err := os.ReadFile("../../" + path)
+	for _, path := range []string{"architecture.md", "source.md", "terms.md", "write-path.md"} {
+		page, err := os.ReadFile("../../docs/internals/" + path)
 		if err != nil {
 			t.Fatal(err)
 		}

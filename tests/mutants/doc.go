@@ -17,8 +17,8 @@
 //
 // # Terms
 //
-// The rules in the table use the words of the package under test. "Terms" in
-// docs/internals/architecture.md has them all. These are the most frequent:
+// The rules in the table use the words of the package under test.
+// docs/internals/terms.md has them all. These are the most frequent:
 //
 //   - program: Redis commands that run together, such as a MULTI or a script.
 //   - batch: programs that share a log entry.

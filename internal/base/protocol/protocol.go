@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// These are the feature levels. Each includes the lower ones. "Terms" in docs/internals/architecture.md explains the words.
+// These are the feature levels. Each includes the lower ones. docs/internals/terms.md explains the words.
 const (
 	// Level1 has keys with strings, transactions in one shard, and moves of shards.
 	Level1 = 1
