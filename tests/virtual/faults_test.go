@@ -19,7 +19,7 @@ import (
 const (
 	// failoverMax is "a wait of one or two seconds" in docs/reference/faults.md, Networks.
 	failoverMax = 2 * time.Second
-	// recoveryMax is the time after a fault within which all nodes must serve again (docs/internals/testing.md, Chaos).
+	// recoveryMax is the time after a fault within which all nodes must serve again (tests/chaos/doc.go).
 	recoveryMax = 30 * time.Second
 	// slowLink is a link delay up to which the promises in docs/reference/faults.md, Networks, still hold.
 	slowLink = 50 * time.Millisecond

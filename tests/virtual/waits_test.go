@@ -22,7 +22,7 @@ const (
 	// rollingRestartMax is the limit for a rolling restart. The docs promise only "at most a short wait". The wait must
 	// not include any of the product's timeouts, and the shortest of those is the election timeout of 250 ms.
 	rollingRestartMax = 200 * time.Millisecond
-	// healedMax is the longest wait after a slow link has come back (docs/internals/testing.md, Chaos).
+	// healedMax is the longest wait after a slow link has come back (tests/chaos/doc.go).
 	healedMax = 5 * time.Second
 )
 
