@@ -10,7 +10,7 @@ import (
 // Kind is a kind of concern. Each kind except Other has an alert, whose name is "Flotilla" followed by the kind.
 type Kind string
 
-// The runbooks in docs/monitoring.md and docs/runbooks/damage.md explain the kinds. Their values must not change.
+// The runbooks in docs/monitoring.md and docs/damage.md explain the kinds. Their values must not change.
 const (
 	NodeDown   Kind = "NodeDown"
 	NotReady   Kind = "NotReady"
