@@ -81,10 +81,17 @@
 //
 // # Large values and slow disks
 //
-// From feature level 5 on, values of 4 KiB and more are in blob files, and tables only
-// refer to them. While reads wait for the disk, a Prefetcher reads its keys concurrently.
-// Store.WriteRate tells the owner to slow down if compactions are behind. See
-// docs/decisions/0035.
+// From feature level 5 on, values of 4 KiB and more are in blob files, and tables only refer to them; see
+// docs/decisions/0035. If more than a fifth of these values are dead, Pebble rewrites the emptiest file. A value that
+// no replica can repair may stop these rewrites. Snapshots and bulk data keep large values in their tables, and a
+// compaction separates them only if none of its tables has separated values yet. A lost blob file needs one patch for
+// each run of keys, which may be thousands.
+//
+// The store times a sample of its reads. While more than a fifth of these wait for the disk, a Prefetcher reads its
+// keys concurrently. On Linux, each read first asks the kernel for its data. Then the reads take turns to block,
+// because a waiting thread keeps its processor.
+//
+// Store.WriteRate tells the owner to slow down if compactions are behind. The rate falls as level 0 gets deeper.
 //
 // # Dead records
 //

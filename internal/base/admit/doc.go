@@ -22,6 +22,22 @@
 //
 // All methods may be called concurrently. A nil *Gate and a nil *Owner admit everything.
 //
+// A large request reserves six times its length. A read or a script that needs more than it can get ends without
+// effect, waits, and runs again. So does a write with a large response, whose size the leader learns before the write
+// enters the log. Large writes also pass the [Window] of their group. While work waits, the gate forces garbage
+// collections, and closes stalled connections that hold memory.
+//
+// Known gaps:
+//
+//   - The response to a write can exceed the budget if the values grow before it is applied, or if it is repeated after
+//     an unknown outcome.
+//   - A step of a transaction on several groups does not wait for the memory of its response, but is refused while the
+//     heap is nearly full. A step with large values waits like other large work, while other groups hold its locks.
+//   - An event above 64 KiB asks for 8 MiB, because the history does not keep its size.
+//   - A mirror of a prefix takes more memory than it reserves.
+//   - A gRPC client that begins an upload fast and then slows down holds memory for its whole length.
+//   - A single stalled stream of a busy connection is not closed. A refused gRPC connection gets no reason.
+//
 // Other terms in this package:
 //
 //   - Ceiling: the size of the heap up to which large work is admitted. It is 60% of the [Budget].

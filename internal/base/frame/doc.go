@@ -7,6 +7,17 @@
 // unusual: a key is locked, its shard has moved, its value is large, or its user lacks permission. A refusal carries no
 // reason. The caller resends the command as a separate request, which can wait or return the proper error.
 //
+// # Exactly once, and in order
+//
+// The answers are recorded under the frame's sequence number, the refusals too. So a late copy of the frame cannot
+// carry out a command that its caller has resent. The record moves with the shard of the number.
+//
+// If a command is refused, so are those that follow it with the same caller and shard. A caller has one request in
+// flight for each shard, so a resent command is not overtaken.
+//
+// Frames of programs share a batch at the leader. It takes effect shard by shard, so a changed or locked key refuses
+// only the commands of its shard.
+//
 // # Format
 //
 // Frames are stored in logs, and their answers are stored for deduplication, from feature level 4 on. An answer is the

@@ -14,6 +14,9 @@
 // the rate. Late wake-ups reveal every shortage of processors: the node's own load, other processes on the machine, and
 // a container's quota. The rate never falls below [Floor], so all work ends.
 //
+// A move also has a fixed cost, because moving a small shard consists of round trips and syncs, which a count of bytes
+// would miss. The planner gets each node's limit as an input, and uses it to limit the moves that begin.
+//
 // # A minimum rate for copies
 //
 // An operator may give copies a higher floor; see [Copies.SetMinRate]. A step of a copy then goes on when the budget

@@ -19,6 +19,19 @@
 //
 // So a mark can be checked without any record, and is valid only for keys of one name.
 //
+// Programs may choose expiries in the years of marks too. No time in whole seconds is a mark, and for a given name only
+// one in four million other times is. Whatever would lose an expiry or a key also requires that the number's
+// reservation exists: RENAME, COPY, MOVE, exports, and restores of some keys. These places check only the mark, and so
+// mistake a mark by chance, or a former mark that a program has written back:
+//
+//   - Item.Owned of the Go client is true.
+//   - TTL and its variants report the year 2200.
+//   - The key is not in the index of expiries, so the estimate of expiring keys in INFO may miss it.
+//   - If the key is not in a backup, it does not stop a restore of some keys.
+//
+// A mark does not depend on the database. If a program copies it to the key of the same name in another database, that
+// key counts as owned everywhere while the owner exists. But no owner deletes it.
+//
 // # Names
 //
 //	lease, roster   keyname.OwnershipPrefix | 'l' or 'r' | ID

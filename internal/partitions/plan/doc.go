@@ -3,6 +3,7 @@
 //
 // Each worker writes a [Report]. [Step] computes the next [Table] from the reports, and the worker writes that table if it
 // has not changed meanwhile. So any number of workers may run steps at once. The oldest does so after every change.
+// Another does so to join, to leave, to remove a dead worker, or if its report has waited for a tenth of a TTL.
 //
 // # Safety
 //
@@ -26,6 +27,14 @@
 //
 // If a worker has no report, it is of release 0.6.0, and the set is mixed. [StepMixed] then applies instead. Such a worker
 // drops [Head.IsPlanned] when it joins, which cancels all orders.
+//
+// # Failures
+//
+// A worker reports a load before it begins. A dead worker gets partitions until it is removed. If those counted as its
+// loads, the loss of a zone would park healthy partitions.
+//
+// Failures are remembered by process, not by name, and all new processes share one wait. That bounds a loop of crashes
+// with any names, and lets a fixed release try soon after a single failure.
 //
 // # Terms
 //

@@ -5,6 +5,17 @@
 // disagree about them. In a cluster with the hash shardmap.Slots, a slot is listed at the leader of its group, which saves
 // each command a hop.
 //
+// With that hash, MOVED is only a hint that makes a client refresh its slot map:
+//
+//   - A connection gets one after it has sent misplaced commands for hintAfter. The node waits briefly for the rest of
+//     the pipeline, and redirects only the last command for one slot, so that no command overtakes it.
+//   - Within a pipeline, only libraries that are known to follow a hint get one. They name themselves with CLIENT
+//     SETINFO. Other clients get it for a command that is alone on its connection.
+//   - A connection gets none if it sends only transactions, or misplaced commands only rarely. Neither do the few slots
+//     that leaders lend while a node is down; see leaders.go.
+//   - If a redirected command comes back, the node runs it. It cannot tell that from a distant client that repeats the
+//     command before it has seen the MOVED.
+//
 // A [Finder] watches which nodes are up, and publishes the result as an immutable [Roster]. The roster assigns hash
 // slots and masters, and builds the replies to CLUSTER and SENTINEL. Each connection has its own [Redirects].
 //

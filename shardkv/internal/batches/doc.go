@@ -14,6 +14,22 @@
 // happen before it runs again. A frame is a program whose commands are independent. If one of them cannot finish, only
 // that command is refused; see frames.go.
 //
+// # Fences across groups
+//
+// From feature level 7 on, a batch across groups fences its keys after a conflict, or from the start if it follows an
+// offer; see docs/decisions/0067. Leaders of 0.6.0 ignore tickets, so below that level each attempt could deadlock.
+//
+// The batch fetches its keys with a transaction whose steps carry a random ticket. Each step leaves a full fence, for
+// which writes, transactions and other batches wait. The commit has the same ticket, so it passes the fences and their
+// queues. The batch lifts its fences when it ends. Otherwise they end a second after the group has last admitted one of
+// its steps. A lift can miss its fence if the shard has just moved.
+//
+// Fences are taken with locks, and so in their order. A batch leaves that order if it finds further keys while it runs,
+// or has lost a fence in a lower group.
+//
+// A fenced fetch has the limits of a write, and may return about 4 MiB from each group. If it is refused, the batch
+// lifts its fences and fetches without a ticket.
+//
 // # Terms
 //
 //   - A space (keyspace.Space) is the in-memory state on which commands run. It records what they read and change.

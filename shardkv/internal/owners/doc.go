@@ -19,6 +19,9 @@
 // Every step can be repeated, also by two nodes at once. Steps 2 to 4 need no transaction: Put requires the lease, and a
 // lease never returns, so the roster of an ended owner does not grow.
 //
+// Unlike a lease of a virtual etcd, an owner gets no grace period after an election, because its client has to give up
+// by the clock anyway.
+//
 // # Pruning
 //
 // Clients delete and overwrite owned keys without telling the roster. So the reaper prunes the roster of a live owner
