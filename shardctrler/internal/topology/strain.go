@@ -82,7 +82,7 @@ type Strains struct {
 // StrainsOf returns what TrackLoads has recorded in an observation.
 func StrainsOf(o Observed) Strains { return o.strains }
 
-// CopyShedAt makes an observation remember, like another one, at which size of the cluster load last moved shards.
+// CopyShedAt makes an observation remember, like another one, at which size of the cluster a leader last left a hot node.
 func CopyShedAt(to *Observed, from Observed) { to.strains.ShedAt = from.strains.ShedAt }
 
 // ClusterSize counts the nodes and the groups.
