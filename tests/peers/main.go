@@ -15,6 +15,20 @@
 // peer.go lists the systems, and workload.go the workloads. GOMAXPROCS in the environment applies
 // to all servers written in Go, and to the client.
 //
+//   - Settings are the defaults, except that Flotilla's balancing is off.
+//   - Reads and single writes begin once the servers are idle, or after 10 s.
+//   - The system flotilla-used has a million further keys, receipts, large hashes, expiries and a watcher. It has just been
+//     filled and restarted.
+//   - To compare two builds, add -before BINARY, and the system before if you list the systems.
+//   - Single rounds differ by up to a factor of 1.6.
+//
+// The sub-command ycsb uses single servers that sync each write, and records of 1,000 bytes. There are 64 callers, but 4 for
+// workload E, and the load uses pipelines of 32. Flotilla's cache of names takes more than 10 s to fill, so a short run of
+// E measures a cold cache.
+//
+// The sub-commands side-by-side, moves, links and scans measure the binary of make test-build, which has no PGO. For
+// figures of the manual, run make build, and pass its binary with -flotilla.
+//
 // # Side by side
 //
 // The speed of a machine drifts, so runs in turn cannot show a gain of a tenth. The sub-command side-by-side therefore
@@ -84,10 +98,26 @@
 // # Links
 //
 // The sub-command links measures copies, latencies and bytes between three distant zones, over the kernel's TCP. It needs
-// root. docs/reference/perf.md describes its cases, and package zones its network.
+// root. Package zones describes its network.
 //
 //	make bench-links
 //	go run . links -cases shard,puts -sides before,new -before OLD_BINARY
+//
+// TCP uses CUBIC. Each link has a queue of 50 ms, and drops packets when it is full. Packets have up to 9,000 bytes, so TCP
+// recovers from a loss sooner than with 1,500. There are two groups with a replica in each zone, and no TLS. The cases are:
+//
+//   - shard: 40 MB of random values move between groups that are led in different zones, idle and beside 50 puts a second
+//     to that shard. Links have 200 Mbit/s and round trips of 60 ms. The references are a new TCP stream, and the same copy
+//     without a delay.
+//   - replica: a replica with that data moves to another node, outside the leader's zone. Links and references are the same.
+//   - puts: the p90 of 50 small puts a second, beside 8 writers of 1 MB to another group with the same leader. Links have
+//     50 Mbit/s and 20 ms. The references are the same puts alone and beside a bare stream to each follower, and etcd.
+//   - bytes: all bytes between zones, with TCP and IP, while 8 MB of made-up JSON are written in values of 10 KB, and while
+//     they move.
+//
+// A copy has two rates. The first is that of its link, from 20 to 90 % of the data's size. The second counts the whole
+// order, with its set-up and verification. The copies use new connections, so TCP's slow start is a large part of their
+// time. A latency counts from when its request was due. A failed request or a wrong record fails the run.
 //
 // # Scans
 //

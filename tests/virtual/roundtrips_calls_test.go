@@ -99,6 +99,11 @@ var otherCallTrips = []tripRow{
 
 	{"Client.NewOwner", 1, 2, func(l *tripLab) { l.newOwner() }},
 	{"Owner.Put, a key in each group", 4, 6, func(l *tripLab) { l.ownKeys() }},
+	// With near leaders, Close has these round trips:
+	//   - 1 to end the owner. Held must be false before any key is gone.
+	//   - 3 to find the ended owner, confirm its end, and read its list of keys, as if the program had died.
+	//   - 2 to delete the keys, and then the list. A failure between them must leave no key behind.
+	//   - 1 to learn that the list is gone. Close returns only when all keys are gone.
 	{"Owner.Close", 7, 9, func(l *tripLab) {
 		// Close polls while the leader removes the keys, so a call can be lucky. The row has the slowest.
 		var slowest time.Duration

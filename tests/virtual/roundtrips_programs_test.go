@@ -12,6 +12,26 @@ import (
 //
 // The models are Sidekiq 6.4, BullMQ 6.7, Celery 5.2, connect-redis 9, rate-limiter-flexible 11 and rate-limit-redis 6.
 // The rows with MULTI for Sidekiq, sessions and rate limiters, and the fixed window, are common patterns without a model.
+//
+// The libraries wait for each reply before they send the next command, and each command must be atomic. On two groups, that
+// takes two commits, and the leader of the higher group must first know the other's keys. With near leaders, "BullMQ: take
+// and finish" has these round trips:
+//
+//   - 2 for BZPOPMIN of the marker. It waits until the script that added the job has unlocked the marker, and then commits.
+//   - 3 for the script that takes the job. It fetches the changed marker, and commits on two groups.
+//   - 3 for the script that finishes it, which does the same.
+//
+// "Celery: run" has these:
+//
+//   - 4 for BRPOP of four lists, one for each priority. It reads both groups as of one time, which takes two, and commits on
+//     both.
+//   - 2 for the MULTI that records the task as unacknowledged, on two groups.
+//   - 1 for the linearizable GET of an earlier result.
+//   - 2 for the MULTI that stores and publishes the result. PUBLISH returns the number of subscribers, so after a pause the
+//     leader asks the other nodes before it commits.
+//
+// The hash decides which keys are in the higher group. BullMQ takes two round trips fewer if its marker is there, and Celery
+// three if its queue is.
 func TestRoundTripsOfPrograms(t *testing.T) { checkRoundTrips(t, programTrips) }
 
 var programTrips = []tripRow{

@@ -97,6 +97,9 @@ func TestLongASteadyLoadComesToRest(t *testing.T) { restUnderSteadyLoads(t, 600)
 
 var weekSeed = flag.Uint64("week-seed", 0, "the seed of the load in TestLongAWeekOf50Nodes")
 
+// TestLongAWeekOf50Nodes simulates nodes with two cores, and 500 GiB in 1,024 shards. Links flap for one hour in six. Time
+// passes in steps of a minute, or of 10 seconds while a node is above 90 %. Reports have no delay, and copies take no
+// processor time. The limits are meant for seed 0: with seeds 0 to 11, nodes are overloaded for 13 to 73 minutes.
 func TestLongAWeekOf50Nodes(t *testing.T) {
 	// These are the results of release 0.6.0 with seed 0.
 	before := tally{movedBytes: 14_867 * gb, transfers: 3_219, nodeOverload: 33*time.Minute + 10*time.Second, groupOverload: 15*time.Hour + 44*time.Minute}
