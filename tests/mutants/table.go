@@ -20,7 +20,7 @@ func allMutants() []*mutant {
 		etcdMutants(), etcdCrowdMutants(), chaosMutants(), pingMutants(), paceMutants(), libraryMutants(), revocationMutants(), promiseMutants(), partitionMutants(), ownerMutants(), rsmMutants(), rsmGuardMutants(),
 		undoMutants(), restMutants(),
 		eventMutants(), standbyMutants(), successionMutants(), healthMutants(), historyMutants(), queueMutants(), scanMutants(),
-		fetchMutants(),
+		fetchMutants(), contendedMutants(),
 		lostDiskMutants(),
 		stallMutants(),
 		usageMutants(),
