@@ -64,7 +64,9 @@ func (m movePace) rate(id raft.GroupID) int64 {
 }
 
 // isBelowMinRate reports whether the node stores shards more slowly than the setting copy-min-rate asks.
-func (m movePace) isBelowMinRate() bool { return pace.CopiesOf(m.pacer).IsBelowMinRate(m.storingStage()) }
+func (m movePace) isBelowMinRate() bool {
+	return pace.CopiesOf(m.pacer).IsBelowMinRate(m.storingStage())
+}
 
 // fixedCost returns moveCost for the first page of a move, and otherwise 0.
 func fixedCost(q *flotillav1.PullRequest) pace.Cost {
