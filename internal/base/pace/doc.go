@@ -27,7 +27,7 @@
 // A follower cannot delay the entries of a move, because the writes of clients are in the same log. So its leader waits
 // in its place. Nodes exchange a [Signal] with their pings. It says whether the sender has clients, how much work it
 // causes at the receiver, and how much it accepts from the receiver. A node divides its rate among those that cause work
-// on it, including itself.
+// on it, including itself. A node of release 0.5.0 reports no limit, so nobody waits for it.
 //
 // # Cost when idle
 //
