@@ -98,7 +98,7 @@
 // second. The group has served in a second if one such pair has ended in it. The config group gets only reads.
 //
 // "make unattended" draws the time line in bin/unattended.svg. Its last panel shows whether the machine was short of
-// cores. To renew the manual's picture, copy the file to docs/images.
+// cores.
 //
 // The parts of the test:
 //
