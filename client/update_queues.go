@@ -149,7 +149,9 @@ func (t *turn) charge(queues []*turnQueue, duration, delay time.Duration) (impat
 				continue
 			}
 			w.delayedBy = t
-			w.isLate = w.isLate || !w.deadline.IsZero() && w.deadline.Before(safeDeadline)
+			if !w.deadline.IsZero() && w.deadline.Before(safeDeadline) {
+				w.isLate = true
+			}
 			if w.patience -= delay; w.patience <= 0 {
 				impatient = append(impatient, w)
 			}

@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -112,6 +113,30 @@ func TestOnlyTheMembersOfAChangedShardReadAgain(t *testing.T) {
 	b.answerReads()
 	b.expectVersions(members[0], 1, 1, 1)
 	b.expectIdle()
+}
+
+func TestReadersOfAChangingKeyLockItTogether(t *testing.T) {
+	b := bundleBench(t)
+	readers := []*Call{b.submit(gets(0, 3)), b.submit(gets(0, 3)), b.submit(gets(3, 0))}
+	var first *flotillav1.Request
+	for round := 0; len(b.sends) > 0; round++ {
+		if round > 4*readAttemptsMax {
+			t.Fatal("the reads do not lock")
+		}
+		if i := slices.IndexFunc(b.sends, func(s Send) bool { return s.Request.Txn.Step == flotillav1.Txn_PREPARE }); i >= 0 && first == nil {
+			first = b.stepToShard(0, flotillav1.Txn_PREPARE)
+		}
+		b.answerReads(0)
+	}
+	b.submit(puts(0, 3))
+	b.stepToShard(0, flotillav1.Txn_PREPARE)
+
+	b.answer(first, flotillav1.Code_OK, comparesHold)
+	b.commit(b.stepToShard(3, flotillav1.Txn_DECIDE))
+	b.expectVersions(readers[0], 1, 31)
+	b.commit(b.acceptPrepares(0, 3))
+	b.expectVersions(readers[1], 1, 31)
+	b.expectVersions(readers[2], 32, 2)
 }
 
 func TestEachReadInABundleHasItsOwnReplyLimit(t *testing.T) {

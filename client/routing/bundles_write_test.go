@@ -256,3 +256,23 @@ func TestTheMemberOfARefusedBundleStaysAlone(t *testing.T) {
 	}
 	b.expectPrepares(1, 1, 1)
 }
+
+func TestCancelledWritesDoNotScatterTheOtherMembers(t *testing.T) {
+	b := bundleBench(t)
+	b.submit(puts(0, 3))
+	var members []*Call
+	for range 2 + 2*bundlesMax {
+		members = append(members, b.submit(puts(0, 3)))
+	}
+	b.commit(b.acceptPrepares(0, 3))
+	b.expectSuccess()
+	for ; len(members) > 2; members = members[1:] {
+		b.expectPrepares(len(members))
+		b.cancel(members[0], false /* mayHaveEffect */)
+		b.acceptAbort()
+	}
+	b.commit(b.acceptPrepares(0, 3))
+	b.expectVersions(members[0], 1, 31)
+	b.expectVersions(members[1], 2, 32)
+	b.expectIdle()
+}

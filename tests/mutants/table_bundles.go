@@ -59,8 +59,20 @@ func bundleMutants() []*mutant {
 		{
 			name:    "bundle-scatters-after-a-cancel",
 			breaks:  "a cancelled call does not make the other writes of a hot key queue one by one",
-			changes: in(glue, "const bundlesMax = 3", "const bundlesMax = 1"),
-			killers: by(routing, "TestAWriteThatEndsBeforeTheDecideDissolvesItsBundle"),
+			changes: in(glue, "case hasLostWrite:", "case hasLostWrite && false:"),
+			killers: by(routing, "TestCancelledWritesDoNotScatterTheOtherMembers"),
+		},
+		{
+			name:    "bundle-scatters-readers-of-a-changing-key",
+			breaks:  "the readers of a key that keeps changing lock it together",
+			changes: in("client/routing/multiread.go", "!r.bundler.addAgain(now, t.call)", "true"),
+			killers: by(routing, "TestReadersOfAChangingKeyLockItTogether"),
+		},
+		{
+			name:    "bundle-mixes-reads-and-writes",
+			breaks:  "a read that locks its keys shares no bundle with a write",
+			changes: in(glue, "d.IsLockingRead = c.kind == kindRead", ""),
+			killers: by(routing, "TestReadersOfAChangingKeyLockItTogether"),
 		},
 		{
 			name:    "bundle-waits-for-a-lost-member",

@@ -17,8 +17,10 @@ type Candidate struct {
 	// Ops is the number of its operations, and Bytes is the size of its request.
 	Ops, Bytes int
 	Deadline   time.Time
-	// WrittenKeys is empty for a read. The scheduler may reorder it.
-	WrittenKeys []Key
+	// LockedKeys is empty for a read that takes no locks. The scheduler may reorder it.
+	LockedKeys []Key
+	// IsLockingRead is true for a read whose keys keep changing. The rules for writes apply to it.
+	IsLockingRead bool
 	// Results says which results of a write the caller needs.
 	Results Results
 	// MustGoAlone is true if it only counts as load, for example because one of its shards is moving.
@@ -54,13 +56,14 @@ type class struct {
 	// isHotElsewhere is true if another group has a hot key too.
 	isHotElsewhere bool
 	results        Results
+	isLockingRead  bool
 }
 
-func (c *Candidate) isWrite() bool { return len(c.WrittenKeys) > 0 }
+func (c *Candidate) takesLocks() bool { return len(c.LockedKeys) > 0 }
 
 // weight is the number of operations that count towards the limits.
 func (c *Candidate) weight() int {
-	if c.isWrite() {
+	if c.takesLocks() {
 		return writeWeight * c.Ops
 	}
 	return c.Ops
@@ -115,7 +118,7 @@ func (u keyUsers) remove(keys []Key) {
 // lowest group that has any. ok is false if no participant has a hot key: the home, which is the highest group, takes no
 // locks.
 func (u keyUsers) classOfWrite(c *Candidate, keys []Key) (_ class, ok bool) {
-	result := class{groups: hashOf(c.Groups), results: c.Results}
+	result := class{groups: hashOf(c.Groups), results: c.Results, isLockingRead: c.IsLockingRead}
 	usersMax := 0
 	for _, key := range keys {
 		switch use := u[key]; {

@@ -21,7 +21,7 @@ func newWriteRig(t *testing.T) *rig {
 
 // write describes a write of keys, which must be in the order of their groups. A key with the hash 0 gets a new one.
 func (r *rig) write(keys ...Key) *Candidate {
-	c := &Candidate{Ops: len(keys), WrittenKeys: keys, Deadline: r.now.Add(8 * time.Second)}
+	c := &Candidate{Ops: len(keys), LockedKeys: keys, Deadline: r.now.Add(8 * time.Second)}
 	for i, key := range keys {
 		c.Groups = append(c.Groups, key.Group)
 		if key.Hash == 0 {

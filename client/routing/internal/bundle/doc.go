@@ -25,4 +25,5 @@
 //     of the key offers to decide them, which needs no lock at all.
 //   - If the hot key is in the lowest group, a member stays until its deadline. Alone, it would wait for the other
 //     members too, because they all lock that key first. Otherwise it leaves after half of its time.
+//   - A read whose keys keep changing finally locks them. From then on these rules apply to it, in a class of such reads.
 package bundle

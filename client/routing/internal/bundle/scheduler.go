@@ -16,7 +16,7 @@ const (
 	// A read leaves its bundle after patienceFactor times the usual duration, but not before patienceMin.
 	patienceMin    = 250 * time.Millisecond
 	patienceFactor = 4
-	// timeLeftMin is how much time a candidate must have left, so that it can still go alone after a bundle.
+	// timeLeftMin is how much time a candidate must have left if it may have to go alone after a bundle.
 	timeLeftMin = 2 * patienceMin
 	// pause is how long a class of reads makes no bundles after one has served too few members.
 	pause = time.Second
@@ -90,12 +90,13 @@ func (s *Scheduler[M]) Enter(now time.Time, seat *Seat[M], call M, c *Candidate)
 	}
 	*seat = Seat[M]{call: call, ops: c.weight(), bytes: c.Bytes, startedAt: now}
 	var isWorthwhile bool
-	if c.isWrite() {
+	if c.takesLocks() {
 		isWorthwhile = s.enterWrite(now, seat, c)
 	} else {
 		isWorthwhile = s.enterRead(now, seat, c)
 	}
-	if !isWorthwhile || c.MustGoAlone || c.Deadline.Sub(now) < timeLeftMin {
+	mayLeaveEarly := seat.leaveAt.Before(c.Deadline)
+	if !isWorthwhile || c.MustGoAlone || (mayLeaveEarly && c.Deadline.Sub(now) < timeLeftMin) {
 		return nil
 	}
 	return seat.queue.add(seat)
@@ -118,17 +119,19 @@ func (s *Scheduler[M]) enterWrite(now time.Time, seat *Seat[M], c *Candidate) bo
 	if s.users == nil {
 		s.users = make(keyUsers)
 	}
-	seat.keys = s.users.add(c.WrittenKeys, s.CallsMin)
+	seat.keys = s.users.add(c.LockedKeys, s.CallsMin)
 	class, isHot := s.users.classOfWrite(c, seat.keys)
 	if !isHot {
 		return false
 	}
 	q := s.count(seat, class)
 	timeLeft := c.Deadline.Sub(now)
-	seat.sendBy = now.Add(timeLeft / 4)
+	// A call with little time must not cut the bundle of the others short.
+	fill := max(timeLeft, timeLeftMin) / 4
 	if !class.isHotElsewhere {
-		seat.sendBy = now.Add(min(q.fillTime(), timeLeft/4))
+		fill = min(q.fillTime(), fill)
 	}
+	seat.sendBy = now.Add(fill)
 	seat.leaveAt = c.Deadline
 	if class.hotKey.Group != c.Groups[0] {
 		seat.leaveAt = now.Add(timeLeft / 2)
@@ -218,7 +221,7 @@ func (seat *Seat[M]) isFilling() bool { return seat.bundle != nil && seat.bundle
 
 // WakeAt returns the time at which a member needs a call of Tick.
 func (seat *Seat[M]) WakeAt() time.Time {
-	if seat.isFilling() {
+	if seat.isFilling() && seat.sendBy.Before(seat.leaveAt) {
 		return seat.sendBy
 	}
 	return seat.leaveAt
@@ -275,6 +278,20 @@ func (b *Bundle[M]) Disband() []M {
 	}
 	b.seats = nil
 	return members
+}
+
+// Remainder returns a bundle for some members of a disbanded one, or nil if there are none. No other call can join it.
+// The members keep their time limits.
+func (b *Bundle[M]) Remainder(seats []*Seat[M]) *Bundle[M] {
+	if len(seats) == 0 {
+		return nil
+	}
+	remainder := &Bundle[M]{queue: b.queue, seats: seats, sentCount: len(seats)}
+	for _, seat := range seats {
+		seat.bundle = remainder
+	}
+	b.queue.inFlight++
+	return remainder
 }
 
 // End records how many members a disbanded bundle has served. It returns the next bundle, if that has waited for this one.
