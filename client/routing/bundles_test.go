@@ -115,19 +115,25 @@ func TestOnlyTheMembersOfAChangedShardReadAgain(t *testing.T) {
 	b.expectIdle()
 }
 
-func TestReadersOfAChangingKeyLockItTogether(t *testing.T) {
-	b := bundleBench(t)
-	readers := []*Call{b.submit(gets(0, 3)), b.submit(gets(0, 3)), b.submit(gets(3, 0))}
-	var first *flotillav1.Request
+// changeUntilLocked reports changes in shard 0 until all reads lock their keys. It returns the first Prepare.
+func (b *bench) changeUntilLocked() (first *flotillav1.Request) {
+	b.t.Helper()
 	for round := 0; len(b.sends) > 0; round++ {
 		if round > 4*readAttemptsMax {
-			t.Fatal("the reads do not lock")
+			b.t.Fatal("the reads do not lock")
 		}
 		if i := slices.IndexFunc(b.sends, func(s Send) bool { return s.Request.Txn.Step == flotillav1.Txn_PREPARE }); i >= 0 && first == nil {
 			first = b.stepToShard(0, flotillav1.Txn_PREPARE)
 		}
 		b.answerReads(0)
 	}
+	return first
+}
+
+func TestReadersOfAChangingKeyLockItTogether(t *testing.T) {
+	b := bundleBench(t)
+	readers := []*Call{b.submit(gets(0, 3)), b.submit(gets(0, 3)), b.submit(gets(3, 0))}
+	first := b.changeUntilLocked()
 	b.submit(puts(0, 3))
 	b.stepToShard(0, flotillav1.Txn_PREPARE)
 
@@ -137,6 +143,24 @@ func TestReadersOfAChangingKeyLockItTogether(t *testing.T) {
 	b.commit(b.acceptPrepares(0, 3))
 	b.expectVersions(readers[1], 1, 31)
 	b.expectVersions(readers[2], 32, 2)
+}
+
+// The map changes while the bundle fills. Its first member would then need a third group.
+func TestABundleOfLockingReadsDoesNotFollowAShard(t *testing.T) {
+	b := bundleBench(t)
+	m := wideMap(11)
+	m.Shards[1] = shardmap.Assignment{Group: 2, Generation: 2}
+	b.do(func() { b.r.MapChanged(b.now, m) })
+	b.submit(gets(0, 3))
+	b.submit(gets(0, 3))
+	b.submit(gets(0, 1, 3))
+	first := b.changeUntilLocked()
+	m = wideMap(12)
+	m.Shards[1].Generation = 3
+	b.do(func() { b.r.MapChanged(b.now, m) })
+	b.answer(first, flotillav1.Code_OK, comparesHold)
+	b.commit(b.stepToShard(3, flotillav1.Txn_DECIDE))
+	b.expectPrepares(1, 1)
 }
 
 func TestEachReadInABundleHasItsOwnReplyLimit(t *testing.T) {

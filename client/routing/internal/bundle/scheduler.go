@@ -255,7 +255,7 @@ func (seat *Seat[M]) Leave(now time.Time) {
 	}
 }
 
-// HasGroups reports whether the members of a bundle of writes had exactly the given groups when they joined.
+// HasGroups reports whether the members of a bundle that takes locks had exactly the given groups when they joined.
 func (b *Bundle[M]) HasGroups(groups []raft.GroupID) bool { return b.queue.groups == hashOf(groups) }
 
 // Len returns the number of members.
