@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
@@ -57,7 +58,32 @@ func (c *client) burstOfTxns() bool {
 		}
 		c.begin(o)
 	}
+	if reads && w.chance(50) {
+		c.disturbReaders()
+	}
 	return true
+}
+
+// disturbReaders starts readers of all accounts and a series of transfers, so that the readers have to lock their keys.
+func (c *client) disturbReaders() {
+	w := c.w
+	for range 6 {
+		o := w.txnBuilder.newTxn()
+		o.inBurst = true
+		for account := range w.txns.accounts {
+			w.txnBuilder.addOp(o, opGet, fmt.Sprint("a", account))
+		}
+		c.begin(o)
+	}
+	for i := range time.Duration(20) {
+		c.schedule(2*i*w.profile.delay, func() {
+			if w.phase == phaseFaulty && c.openCalls < maxCalls-5 {
+				o := w.txnBuilder.newTxn()
+				w.txnBuilder.transferFrom(o, 0, w.txnBuilder.between64(1, 9))
+				c.begin(o)
+			}
+		})
+	}
 }
 
 // watchInBurst makes the requests of a call recognizable, and sometimes cancels it or shortens its deadline.
