@@ -145,6 +145,18 @@ func TestReadersOfAChangingKeyLockItTogether(t *testing.T) {
 	b.expectVersions(readers[2], 32, 2)
 }
 
+func TestLockingReadsDoNotWaitForTheKeysOfOneThatHasLeft(t *testing.T) {
+	b := bundleBench(t)
+	readers := []*Call{b.submit(gets(0, 3)), b.submit(gets(0, 3)), b.submit(gets(0, 3)), b.submit(gets(0, 3))}
+	b.answer(b.changeUntilLocked(), flotillav1.Code_OK, comparesHold)
+	b.commit(b.stepToShard(3, flotillav1.Txn_DECIDE))
+	b.expectSuccess()
+	b.expectPrepares(3)
+	b.cancel(readers[1], false /* mayHaveEffect */)
+	b.acceptAbort()
+	b.expectPrepares(2)
+}
+
 // The map changes while the bundle fills. Its first member would then need a third group.
 func TestABundleOfLockingReadsDoesNotFollowAShard(t *testing.T) {
 	b := bundleBench(t)

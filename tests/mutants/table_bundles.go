@@ -35,7 +35,7 @@ func bundleMutants() []*mutant {
 		{
 			name:    "bundle-keeps-a-failed-write",
 			breaks:  "a member that has definitely failed does not take effect",
-			changes: in(glue, " || (carrier.kind == kindWrite && !isInDoubt)", ""),
+			changes: in(glue, " || (t.method == methodCommit && !isInDoubt)", ""),
 			killers: seeds,
 		},
 		{
@@ -59,7 +59,7 @@ func bundleMutants() []*mutant {
 		{
 			name:    "bundle-scatters-after-a-cancel",
 			breaks:  "a cancelled call does not make the other writes of a hot key queue one by one",
-			changes: in(glue, "case hasLostWrite:", "case hasLostWrite && false:"),
+			changes: in(glue, "case hasLostMember:", "case hasLostMember && false:"),
 			killers: by(routing, "TestCancelledWritesDoNotScatterTheOtherMembers"),
 		},
 		{

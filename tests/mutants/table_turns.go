@@ -42,7 +42,7 @@ func turnMutants() []*mutant {
 		{
 			name:    "turn-given-to-late-waiter",
 			breaks:  "a long queue gives turns to callers that have time to use them",
-			changes: in("client/update_queues.go", "|| !w.deadline.IsZero()", "|| false"),
+			changes: in("client/update_queues.go", "w.isLate = true", ""),
 			killers: by("./tests/virtual", "TestDistantUpdatesKeepCommitting"),
 		},
 		{
