@@ -74,7 +74,7 @@ func statsSeries() []series {
 	count("shards_moved_total", "Shards that have moved to groups led by this node.", func(s Stats) uint64 { return s.Keys.ShardsMoved })
 	gauge("watches", "Watch streams.", func(s Stats) float64 { return float64(s.Keys.Watches) })
 	gauge("requests_parked", "Requests that wait for a moving shard.", func(s Stats) float64 { return float64(s.Keys.Parked) })
-	count("transactions_committed_total", "Transactions on several shards that groups led by this node have decided.", func(s Stats) uint64 { return s.Keys.TxnsCommitted })
+	count("transactions_committed_total", "Transactions on several shards that groups led by this node have decided. That includes reads that had to lock their keys. Redis commands that share a batch count as one.", func(s Stats) uint64 { return s.Keys.TxnsCommitted })
 	count("transaction_bundles_total", "Commits in groups led by this node that several transactions on a hot key have shared.", func(s Stats) uint64 { return s.Keys.TxnBundles })
 	count("transactions_aborted_total", "Transactions on several shards that had locked keys in groups led by this node and were given up.", func(s Stats) uint64 { return s.Keys.TxnsAborted })
 	count("lock_waits_total", "Requests that had to wait for a key that a transaction had locked.", func(s Stats) uint64 { return s.Keys.LockWaits })
