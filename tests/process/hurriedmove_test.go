@@ -22,7 +22,7 @@ import (
 var (
 	hurriedMiB    = flag.Int("hurried-mib", 8, "the size of the shard in TestTheSpeedOfAHurriedMove")
 	hurriedRounds = flag.Int("hurried-rounds", 1, "how often TestTheSpeedOfAHurriedMove moves the shard with each setting")
-	hurriedRate   = flag.String("hurried-rate", "100MiB", "the setting copy-min-rate in TestTheSpeedOfAHurriedMove")
+	hurriedRate   = flag.String("hurried-rate", "400MiB", "the setting copy-min-rate in TestTheSpeedOfAHurriedMove")
 )
 
 // loadedRun describes an action under full load.
