@@ -24,7 +24,7 @@ import (
 var forwardedNodes = flag.Int("forwarded.nodes", 4, "the number of nodes in TestFewCommandsAreForwarded")
 
 const (
-	// docs/reference/sizing.md promises that less than forwardedShareMax of the commands are forwarded after refreshTime.
+	// docs/reference/monitoring.md has forwardedShareMax, and sizing.md promises that it holds again after refreshTime.
 	forwardedShareMax = 0.02
 	refreshTime       = 10 * time.Second
 	// Each client has routedKeys keys, and increments routedBatch of them at a time.
