@@ -36,12 +36,16 @@ func growAndTakeBack(t *testing.T, seed uint64) {
 		g.advance(g.upTo(time.Second))
 		n.restartIfDown()
 	}
+	hasLeavingGroup := func() bool {
+		return slices.ContainsFunc(g.state().Groups, func(g shardctrler.Group) bool { return g.Leaving })
+	}
 	g.waitUntil("groups are removed", func() bool {
 		g.propose(drain)
-		return len(g.state().Groups)-1 < 12 || slices.ContainsFunc(g.state().Groups, func(g shardctrler.Group) bool { return g.Leaving })
+		return len(g.state().Groups)-1 < 12 || hasLeavingGroup()
 	})
 	g.hardware.dropsPull = nil
-	g.waitUntil("the moves have ended", func() bool { return g.pendingMove() == "" })
+	// pendingMove finds nothing while the config group has no leader.
+	g.waitUntil("the moves have ended", func() bool { return !hasLeavingGroup() && g.pendingMove() == "" })
 	cancelled, late := 0, 0
 	for _, m := range g.state().Moves {
 		if m.Cancel {
