@@ -317,7 +317,7 @@ func (c *statusIndex) shrinksByRemoval(g *flotillav1.GroupStatus) bool {
 type weakZone struct {
 	name string
 	// certain is true if the loss of the zone alone stops the group. Otherwise nodes without a zone must fail too, or
-	// the group must first gain a voter.
+	// the group's voters must change first.
 	certain bool
 }
 
@@ -331,10 +331,15 @@ func (c *statusIndex) tolerance(g *flotillav1.GroupStatus, n replicaCounts) (tol
 			byZone[c.nodes[r.NodeId].GetZone()]++
 		}
 	}
-	toleratedFailures = min(n.failures, max(0, reliable-n.voters/2-1))
+	toleratedNow := min(n.failures, max(0, reliable-n.voters/2-1))
+	toleratedFailures = toleratedNow
+	if g.Id != uint64(raft.ConfigGroup) && c.status.Replicas > 0 && n.voters > n.wanted {
+		// The planner can remove surplus voters at any moment.
+		toleratedFailures = min(toleratedNow, (n.wanted-1)/2)
+	}
 	for zone := range c.zones {
-		if byZone[zone]+byZone[""] > toleratedFailures {
-			weak = append(weak, weakZone{name: zone, certain: byZone[zone] > toleratedFailures})
+		if c.votesGained(g, zone)+byZone[zone]+byZone[""] > toleratedFailures {
+			weak = append(weak, weakZone{name: zone, certain: byZone[zone] > toleratedNow})
 		}
 	}
 	if len(g.Outgoing) > 0 {
@@ -356,6 +361,27 @@ func (c *statusIndex) tolerance(g *flotillav1.GroupStatus, n replicaCounts) (tol
 		}
 	}
 	return toleratedFailures, weak
+}
+
+// votesGained returns how many votes a zone may gain when the learners of a group replace voters, which can happen at
+// any moment. A move for balance keeps the zones even, but the replica of a node that drains or keeps failing goes to
+// another zone if its own has no available node. A learner without a zone may be in any zone, whichever voter it replaces.
+func (c *statusIndex) votesGained(g *flotillav1.GroupStatus, zone string) int {
+	var learnersInZone, learnersWithoutZone, leavingElsewhere int
+	for _, r := range g.Replicas {
+		switch node := c.nodes[r.NodeId]; {
+		case !IsServing(node):
+		case r.Role != "learner":
+			if mayLeave := node.GetState() == "draining" || node.GetOnProbation(); mayLeave && node.GetZone() != zone {
+				leavingElsewhere++
+			}
+		case node.GetZone() == zone:
+			learnersInZone++
+		case node.GetZone() == "":
+			learnersWithoutZone++
+		}
+	}
+	return min(learnersInZone, leavingElsewhere) + learnersWithoutZone
 }
 
 // grownGroup returns a data group with its learners as further voters, which they can become at any moment if it has

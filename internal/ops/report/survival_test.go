@@ -143,6 +143,49 @@ func TestALearnerMayWeakenItsZone(t *testing.T) {
 	}
 }
 
+// TestALearnerMayReplaceAVoterOfAnotherZone has voters in the zones a, b and c, and one learner.
+func TestALearnerMayReplaceAVoterOfAnotherZone(t *testing.T) {
+	for _, test := range []struct {
+		// stateInB is the state of the voter's node in zone b.
+		stateInB, learner string
+		want              []string
+	}{
+		{"draining", "up c", []string{"c"}},
+		{"draining", "up b", nil},
+		{"draining", "up d", nil},
+		{"on probation", "up c", []string{"c"}},
+		{"up", "up c", nil},
+		{"up", "up", []string{"a", "b", "c"}},
+	} {
+		s := clusterOf(3, "up a", "up b", "up c", test.learner)
+		if test.stateInB == "on probation" {
+			s.Nodes[1].Node.OnProbation = true
+		} else {
+			s.Nodes[1].Node.State = test.stateInB
+		}
+		for _, g := range s.Groups {
+			g.Replicas[3].Role = "learner"
+		}
+		v := SurvivalOf(s)
+		if !slices.Equal(v.WeakZones, test.want) || v.Failures != 1 || v.ZoneWarning(s) != "" {
+			t.Errorf("%+v: the weak zones are %q, %d failures are survived, and the warning is %q", test, v.WeakZones, v.Failures, v.ZoneWarning(s))
+		}
+		for _, zone := range test.want {
+			if CanStop(s, slices.Concat(NodesIn(s, zone), NodesIn(s, "")), time.Now()).OK {
+				t.Errorf("%+v: can-stop allows zone %s to stop", test, zone)
+			}
+		}
+	}
+}
+
+// TestSurvivalForeseesFewerReplicas lowers the number of replicas to three, while all groups still have five voters.
+func TestSurvivalForeseesFewerReplicas(t *testing.T) {
+	s := clusterOf(3, "up a", "up a", "up b", "up b", "up c")
+	if v := SurvivalOf(s); v.Failures != 1 || v.ZoneWarning(s) != "" {
+		t.Errorf("got %d failures and the warning %q, want the 1 failure of a group with three voters, and no warning", v.Failures, v.ZoneWarning(s))
+	}
+}
+
 func TestTheRemedyForAWeakZoneCanHelp(t *testing.T) {
 	const furtherZone = "start or add one in another zone"
 	for name, test := range map[string]struct {
