@@ -251,17 +251,25 @@ func (f *fleet) largestDeviation(bytes map[raft.NodeID]int64) (deviation float64
 	return deviation
 }
 
-// checkEven checks that all nodes store and lead the same amount, within 15 %. It allows more if three zones differ
+// unevenMax is the fraction by which the bytes that a node stores or leads may differ from the mean.
+const unevenMax = 0.15
+
+// checkEven checks that all nodes store and lead the same amount, within unevenMax. It allows more if three zones differ
 // much in size, because the smallest zone still has a copy of everything.
 func (f *fleet) checkEven(when string) {
 	f.t.Helper()
+	f.checkEvenWithin(unevenMax, when)
+}
+
+// checkEvenWithin is like checkEven, with another limit for the stored bytes.
+func (f *fleet) checkEvenWithin(limit float64, when string) {
+	f.t.Helper()
 	stored, led := f.largestDeviation(f.storedBytes()), f.largestDeviation(f.ledBytes())
-	limit := 0.15
 	live := newPlanner(f.state, f.observe()).liveCandidates
 	if zones := slices.Collect(maps.Values(countByZone(live))); len(zones) == 3 {
 		limit = max(limit, float64(len(live))/float64(3*slices.Min(zones))-1+0.09)
 	}
-	if stored > limit || led > 0.15 {
+	if stored > limit || led > unevenMax {
 		f.t.Errorf("%s: with %d groups, stored bytes differ by %.0f %% from the mean, and led bytes by %.0f %%",
 			when, len(topology.DataGroups(f.state)), 100*stored, 100*led)
 	}
