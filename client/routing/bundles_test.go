@@ -115,6 +115,18 @@ func TestOnlyTheMembersOfAChangedShardReadAgain(t *testing.T) {
 	b.expectIdle()
 }
 
+// lendShard1 moves shard 1 to the group of shard 0. The result moves it back to its own group.
+func (b *bench) lendShard1() (moveBack func()) {
+	m := wideMap(11)
+	m.Shards[1] = shardmap.Assignment{Group: 2, Generation: 2}
+	b.do(func() { b.r.MapChanged(b.now, m) })
+	return func() {
+		m := wideMap(12)
+		m.Shards[1].Generation = 3
+		b.do(func() { b.r.MapChanged(b.now, m) })
+	}
+}
+
 // changeUntilLocked reports changes in shard 0 until all reads lock their keys. It returns the first Prepare.
 func (b *bench) changeUntilLocked() (first *flotillav1.Request) {
 	b.t.Helper()
@@ -160,16 +172,12 @@ func TestLockingReadsDoNotWaitForTheKeysOfOneThatHasLeft(t *testing.T) {
 // The map changes while the bundle fills. Its first member would then need a third group.
 func TestABundleOfLockingReadsDoesNotFollowAShard(t *testing.T) {
 	b := bundleBench(t)
-	m := wideMap(11)
-	m.Shards[1] = shardmap.Assignment{Group: 2, Generation: 2}
-	b.do(func() { b.r.MapChanged(b.now, m) })
+	moveBack := b.lendShard1()
 	b.submit(gets(0, 3))
 	b.submit(gets(0, 3))
 	b.submit(gets(0, 1, 3))
 	first := b.changeUntilLocked()
-	m = wideMap(12)
-	m.Shards[1].Generation = 3
-	b.do(func() { b.r.MapChanged(b.now, m) })
+	moveBack()
 	b.answer(first, flotillav1.Code_OK, comparesHold)
 	b.commit(b.stepToShard(3, flotillav1.Txn_DECIDE))
 	b.expectPrepares(1, 1)

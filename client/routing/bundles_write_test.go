@@ -181,17 +181,14 @@ func TestABundleOfWritesDoesNotFollowAShard(t *testing.T) {
 
 	// The map changes while a bundle fills. Its second member would then need a third group.
 	b = bundleBench(t)
-	m := wideMap(11)
-	m.Shards[1] = shardmap.Assignment{Group: 2, Generation: 2}
-	b.do(func() { b.r.MapChanged(b.now, m) })
+	moveBack := b.lendShard1()
 	b.submit(puts(0, 3))
 	b.submit(puts(0, 3))
 	b.submit(puts(0, 1, 3))
-	m = wideMap(12)
-	m.Shards[1].Generation = 3
-	b.do(func() { b.r.MapChanged(b.now, m) })
+	b.submit(puts(0, 3))
+	moveBack()
 	b.commit(b.acceptPrepares(0, 3))
-	b.expectPrepares(1, 1)
+	b.expectPrepares(1, 2) // The other two form a new bundle.
 }
 
 func TestAStuckKeyOfOneMemberDelaysOtherWritesForHalfOfTheirTime(t *testing.T) {

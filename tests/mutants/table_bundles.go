@@ -63,6 +63,12 @@ func bundleMutants() []*mutant {
 			killers: by(routing, "TestCancelledWritesDoNotScatterTheOtherMembers"),
 		},
 		{
+			name:    "bundle-scatters-after-a-move",
+			breaks:  "after a move, the writes that still have the same groups form a new bundle",
+			changes: in(glue, "const bundlesMax = 3", "const bundlesMax = 1"),
+			killers: by(routing, "TestABundleOfWritesDoesNotFollowAShard"),
+		},
+		{
 			name:    "bundle-scatters-readers-of-a-changing-key",
 			breaks:  "the readers of a key that keeps changing lock it together",
 			changes: in("client/routing/multiread.go", "!r.bundler.addAgain(now, t.call)", "true"),

@@ -51,7 +51,7 @@ type class struct {
 	// groups is a hash of their groups. It is 0 for reads that use most groups.
 	groups uint64
 
-	// The other fields are for writes.
+	// The other fields are for writes and locking reads.
 	hotKey Key
 	// isHotElsewhere is true if another group has a hot key too.
 	isHotElsewhere bool

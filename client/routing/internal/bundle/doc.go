@@ -20,10 +20,11 @@
 // participant. So none is in doubt because of a group that it does not need. Other writes are not bundled.
 //
 //   - If the members have hot keys in several groups, a bundle waits until the previous one has ended, or for a quarter
-//     of their time.
+//     of their time, but at least 125 ms.
 //   - Otherwise it waits like a bundle of reads, and is made only while such writes are fast. In a slow queue, the group
 //     of the key offers to decide them, which needs no lock at all.
 //   - If the hot key is in the lowest group, a member stays until its deadline. Alone, it would wait for the other
-//     members too, because they all lock that key first. Otherwise it leaves after half of its time.
+//     members too, because they all lock that key first. Otherwise it leaves after half of its time. Such a write joins
+//     only if it has 500 ms left.
 //   - A read whose keys keep changing finally locks them. From then on these rules apply to it, in a class of such reads.
 package bundle
