@@ -7,6 +7,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
@@ -72,6 +74,59 @@ func TestAReadIsCheckedAgain(t *testing.T) {
 				recheck := w.wantCode(w.do(multiShardReadRequest(parts...)), flotillav1.Code_OK)
 				if changed := recheck.Parts[0].Changed || recheck.Parts[1].Changed; changed != c.wantChanged {
 					t.Errorf("the second read reports a change: %v, want %v", changed, c.wantChanged)
+				}
+			})
+		})
+	}
+}
+
+// TestAPageIsCheckedAgain is like TestAReadIsCheckedAgain, for the pages of the shard's last write. Their version is
+// above the shard's write count.
+func TestAPageIsCheckedAgain(t *testing.T) {
+	key := []byte(keyIn(0))
+	page, receipt := keyname.Page(key, 1, 0), keyname.Receipt(key, []byte("id"))
+	kinds := map[string]keyspace.Kind{
+		string(key): keyspace.KindList | keyspace.FlagLarge, string(page): keyspace.KindPage, string(receipt): keyspace.KindReceipt,
+	}
+	for _, c := range []struct {
+		name          string
+		read, written [][]byte
+		wantChanged   bool
+	}{
+		{name: "nothing is written", read: [][]byte{page, key}},
+		{name: "another key is written", read: [][]byte{key, page}, written: [][]byte{[]byte(unreadKey())}},
+		{name: "the value is written", read: [][]byte{key, page}, written: [][]byte{key, page}, wantChanged: true},
+		{name: "the page is written first", read: [][]byte{key, page}, written: [][]byte{page, key}, wantChanged: true},
+		{name: "the owner is not read", read: [][]byte{page}, written: [][]byte{page, key}, wantChanged: true},
+		{name: "a receipt is written", read: [][]byte{key, receipt}, written: [][]byte{receipt}, wantChanged: true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			withTxnGroups(t, func(t *testing.T, w *txnGroups) {
+				w.participant.level.Store(3) // Receipts need it.
+				time.Sleep(time.Second)
+				write := func(names ...[]byte) {
+					var ops []*flotillav1.Op
+					for _, name := range names {
+						op := wirePut(string(name), "the ID 1")
+						op.GetPut().Type = uint32(kinds[string(name)])
+						ops = append(ops, op)
+					}
+					w.wantCode(w.do(shardRequest(0, ops...)), flotillav1.Code_OK)
+				}
+				write(key, page)
+				part := txnPart(0)
+				for _, name := range c.read {
+					op := wireGet(string(name))
+					op.GetGet().AnyType = true
+					part.Ops = append(part.Ops, op)
+				}
+				part.Since = w.wantCode(w.do(multiShardReadRequest(part)), flotillav1.Code_OK).Parts[0].Writes
+				if len(c.written) > 0 {
+					write(c.written...)
+				}
+				part.Check = true
+				if changed := w.wantCode(w.do(multiShardReadRequest(part)), flotillav1.Code_OK).Parts[0].Changed; changed != c.wantChanged {
+					t.Errorf("the check reports a change: %v, want %v", changed, c.wantChanged)
 				}
 			})
 		})

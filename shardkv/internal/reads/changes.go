@@ -3,6 +3,8 @@ package reads
 import (
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
@@ -17,13 +19,13 @@ import (
 // mayHaveChanged reports whether any of the keys may have changed since the shard's write count
 // was p.SinceWriteCount. The given answer has their current state.
 func (s *Source) mayHaveChanged(p *requests.PartRead, c machine.Copy, answer *machine.Answer) (bool, error) {
+	if hasNewerRecord(p, answer) {
+		return true, nil
+	}
 	absent := make(map[string]bool)
 	for i := range p.Query.Ops {
 		key := p.Query.Ops[i].Key
 		if answer.Results[i].Existed {
-			if answer.Results[i].Version > p.SinceWriteCount {
-				return true, nil
-			}
 			continue
 		}
 		if _, isStillStored, err := machine.ReadKey(s.view, c.Shard, c.Incarnation, key); isStillStored || err != nil {
@@ -39,6 +41,32 @@ func (s *Source) mayHaveChanged(p *requests.PartRead, c machine.Copy, answer *ma
 		return true, nil
 	}
 	return s.mayHaveEvent(p, func(e *machine.Event) bool { return touches(e, absent) }), nil
+}
+
+// hasNewerRecord reports whether one of the existing keys may have been written after p.SinceWriteCount.
+//
+// A page does not count as a write, and gets the version of the shard's next one. So a page with the version
+// p.SinceWriteCount+1 may be older than the first read. Its owner tells, because it changes whenever a page does. That
+// is not so for receipts, which are only named like pages.
+func hasNewerRecord(p *requests.PartRead, answer *machine.Answer) bool {
+	ownersToCheck := make(map[string]bool)
+	for i := range p.Query.Ops {
+		key, r := p.Query.Ops[i].Key, &answer.Results[i]
+		if !r.Existed || r.Version <= p.SinceWriteCount {
+			continue
+		}
+		isPage := keyname.IsPage(key) && keyspace.Kind(r.Type) != keyspace.KindReceipt
+		if !isPage || r.Version > p.SinceWriteCount+1 {
+			return true
+		}
+		ownersToCheck[string(keyname.Owner(key))] = true
+	}
+	for i := range p.Query.Ops {
+		if r := &answer.Results[i]; r.Existed && r.Version <= p.SinceWriteCount {
+			delete(ownersToCheck, string(p.Query.Ops[i].Key))
+		}
+	}
+	return len(ownersToCheck) > 0
 }
 
 // track makes the history note the puts of absent keys, until mayHaveAppeared asks for them.
