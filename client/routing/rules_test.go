@@ -328,6 +328,38 @@ func TestBusyUntilTheDeadlineIsADefiniteFailure(t *testing.T) {
 	}
 }
 
+// TestSlowReadOnlyCommandsGetLongerAttempts lets a node refuse the first attempt, and checks the timeout of the second.
+func TestSlowReadOnlyCommandsGetLongerAttempts(t *testing.T) {
+	const late = attemptTimeoutDefault * 9 / 10
+	for _, tc := range []struct {
+		name    string
+		request *flotillav1.Request
+		after   time.Duration
+		code    flotillav1.Code
+		message string
+		wantMs  uint32
+	}{
+		{"timed out", command(true, 0, 1), late, flotillav1.Code_UNAVAILABLE, protocol.TimedOut, 4000},
+		{"busy until the end", command(true, 0, 1), late, flotillav1.Code_BUSY, "", 4000},
+		{"busy at once", command(true, 0, 1), time.Millisecond, flotillav1.Code_BUSY, "", 2000},
+		{"no quorum", command(true, 0, 1), late, flotillav1.Code_UNAVAILABLE, "", 2000},
+		{"plain read", get(0), late, flotillav1.Code_UNAVAILABLE, protocol.TimedOut, 2000},
+	} {
+		b := newBench(t)
+		b.submit(tc.request)
+		request := b.sends[0].Request
+		b.sends = nil
+		b.now = b.now.Add(tc.after)
+		b.answer(request, tc.code, func(p *flotillav1.Response) { p.Message = tc.message })
+		if len(b.sends) == 0 {
+			b.advanceTime()
+		}
+		if got := b.sends[0].Request.GetTimeoutMs(); got != tc.wantMs {
+			t.Errorf("%s: the second attempt has %d ms, want %d", tc.name, got, tc.wantMs)
+		}
+	}
+}
+
 func TestALastAttemptWithoutTimeDoesNotHideTheCause(t *testing.T) {
 	const cause = protocol.DamagedPrefix + "shard 0 cannot be read"
 	for _, tc := range []struct {
