@@ -11,22 +11,29 @@ import (
 func TestBundles(t *testing.T) {
 	var total Counts
 	for i := range uint64(cmp.Or(*seedsFlag, size.Choose(t, 10, 200))) {
-		seed := *firstFlag + i
-		w := newWorld(Options{Seed: seed, Transactions: true})
-		w.profile.openCallsMax = 6
-		w.profile.duration *= 2
-		w.txns.leaderFaultRate /= 4
-		w.txns.clientFaultRate /= 4
-		w.txns.burstPercent = 50
-		r := w.run()
-		if r.Violation != nil {
-			t.Fatalf("%v\nreplay: go test ./tests/sim -run Bundles -first %d -seeds 1", r.Violation, seed)
-		}
-		total.Add(r.Counts)
+		total.Add(runBundles(t, *firstFlag+i))
 	}
 	c := total.Bundles
 	t.Logf("%+v", c)
 	if *seedsFlag == 0 && min(c.Reads, c.Writes, c.Alone, c.Lost, c.InDoubt) == 0 {
 		t.Errorf("got %+v, want some of each", c)
 	}
+}
+
+// TestPagedReadAfterBursts replays a seed that once failed. After the bursts, a read-only program reads large values of
+// two groups, and the log is too slow for it to lock their pages.
+func TestPagedReadAfterBursts(t *testing.T) { runBundles(t, 1180) }
+
+func runBundles(t *testing.T, seed uint64) Counts {
+	w := newWorld(Options{Seed: seed, Transactions: true})
+	w.profile.openCallsMax = 6
+	w.profile.duration *= 2
+	w.txns.leaderFaultRate /= 4
+	w.txns.clientFaultRate /= 4
+	w.txns.burstPercent = 50
+	r := w.run()
+	if r.Violation != nil {
+		t.Fatalf("%v\nreplay: go test ./tests/sim -run Bundles -first %d -seeds 1", r.Violation, seed)
+	}
+	return r.Counts
 }
