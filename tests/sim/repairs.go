@@ -138,14 +138,15 @@ func (g stuckGroup) isBehind(r replica) bool {
 }
 
 // resolveDispute resolves the dispute in favour of an undamaged replica that lacks the wrong record. It returns false
-// if there is no such replica.
+// if there is no such replica. It chooses anew each time, because an earlier choice may have fallen behind the log
+// since, and a replica that cannot be compared decides nothing.
 func (g stuckGroup) resolveDispute() bool {
 	w := g.leader.n.w
 	for _, r := range g.voters {
 		if g.blockedAt(r) != 0 || r.n.states.HasDamage(r.Key) || w.wrong.isStoredAt(r.n, r.Key) {
 			continue
 		}
-		if pass := w.comparisons.forGroup(r.Key.Group); pass.trusted == 0 {
+		if pass := w.comparisons.forGroup(r.Key.Group); pass.trusted != r.n.id {
 			pass.trusted = r.n.id
 			w.counts.Decided++
 		}

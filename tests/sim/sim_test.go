@@ -81,6 +81,16 @@ func TestUnreadable(t *testing.T) {
 	}
 }
 
+// TestRareUnreadableSeeds replays seeds that were reported to fail. In 451, the replica that the operator trusts falls
+// behind before the dispute is decided. In 1308, the replicas of a group stop at different indexes.
+func TestRareUnreadableSeeds(t *testing.T) {
+	for _, seed := range []uint64{451, 1308} {
+		if r := Run(Options{Seed: seed, Unreadable: true}); r.Violation != nil {
+			t.Errorf("seed %d: violation: %v\nreplay: make sim ONLY=unreadable SEED=%d", seed, r.Violation, seed)
+		}
+	}
+}
+
 func runSeeds(t *testing.T, o Options, replayCommand string) (total Counts) {
 	seeds := cmp.Or(*seedsFlag, size.Choose(t, 10, 100))
 	for seed := *firstFlag; seed < *firstFlag+uint64(seeds); seed++ {
