@@ -52,5 +52,17 @@ func userLimitMutants() []*mutant {
 			changes: in("shardkv/userlimits.go", "case exemption == requests.Free:", "case false:"),
 			killers: by(virtual, "TestRenewalsAndLaterStepsPassTheRate"),
 		},
+		{
+			name:    "user-limits-delay-later-prepares",
+			breaks:  "a transaction does not hold locks while it waits for the rate",
+			changes: in("client/routing/commit.go", "bool { return other.isPrepared }", "bool { return false }"),
+			killers: by(virtual, "TestATransactionAboveTheRateCommits"),
+		},
+		{
+			name:    "user-limits-delay-keep-alives",
+			breaks:  "a transaction stays alive while its user is in debt",
+			changes: in("client/routing/commit.go", "HoldsLocks: p.isPrepared}", "HoldsLocks: false}"),
+			killers: by(virtual, "TestATransactionAboveTheRateCommits"),
+		},
 	}
 }

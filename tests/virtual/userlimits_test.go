@@ -345,6 +345,54 @@ func TestRenewalsAndLaterStepsPassTheRate(t *testing.T) {
 	})
 }
 
+// TestATransactionAboveTheRateCommits sends transactions whose first step leaves a debt. Meanwhile, another user keeps
+// writing one of their keys.
+func TestATransactionAboveTheRateCommits(t *testing.T) {
+	const rate = 100
+	for _, putsByGroup := range [][3]int{{40, 40, 1}, {400, 0, 1}, {400, 1, 1}, {400, 400, 400}} {
+		t.Run(fmt.Sprint(putsByGroup), func(t *testing.T) {
+			withBatchUser(t, 1, func(t *testing.T, m *batchCluster) {
+				const firstGroup = 2
+				var puts []client.Op
+				var lockedFirst string
+				for i, left := 0, putsByGroup; left != [3]int{}; i++ {
+					key := fmt.Sprint("k", i)
+					if _, group := m.Locate(key); left[group-firstGroup] > 0 {
+						left[group-firstGroup]--
+						puts = append(puts, client.PutOp(key, nil))
+						if group == firstGroup {
+							lockedFirst = key
+						}
+					}
+				}
+				m.set(fmt.Sprint("batch max-rate=", rate))
+				// In the worst case, a first attempt is charged in vain.
+				timeout := time.Second + 2*time.Duration(len(puts))*time.Second/rate
+				kv, other := m.goClient("batch", timeout), m.goClient("ops", time.Minute)
+				committed := make(chan error, 1)
+				go func() {
+					_, err := kv.Txn().Then(puts...).Commit(t.Context())
+					committed <- err
+				}()
+				for len(committed) == 0 {
+					time.Sleep(50 * time.Millisecond)
+					began := time.Now()
+					if _, err := other.Put(t.Context(), lockedFirst, nil); err != nil || time.Since(began) > 1200*time.Millisecond {
+						t.Errorf("a put of another user took %v, and got the error %v", time.Since(began), err)
+					}
+				}
+				if err := <-committed; err != nil {
+					t.Fatal(err)
+				}
+				// Only a second participant can make the first attempt fail.
+				if n := m.metric(0, "commands_total") - m.metric(0, "refused_commands_total"); n > float64(2*len(puts)) || (putsByGroup[1] == 0 && n != float64(len(puts))) {
+					t.Errorf("%d puts count as %v commands", len(puts), n)
+				}
+			})
+		})
+	}
+}
+
 func TestLargeRequestsWaitForTheRateToo(t *testing.T) {
 	withBatchUser(t, 1, func(t *testing.T, m *batchCluster) {
 		m.set("batch max-rate=4")

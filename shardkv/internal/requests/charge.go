@@ -20,7 +20,7 @@ func Commands(all ...*flotillav1.Request) (sum int) {
 		}
 		n := max(len(q.GetOps()), len(q.GetOtherwise()))
 		for _, p := range q.GetTxn().GetParts() {
-			if isCheck := p.GetCheck() && q.Txn.Step == flotillav1.Txn_READ; !isCheck {
+			if readsNothing := p.GetCheck() || len(p.GetOps()) == 0; !readsNothing || q.Txn.Step != flotillav1.Txn_READ {
 				n += max(len(p.GetOps()), len(p.GetOtherwise()), 1)
 			}
 		}
@@ -89,7 +89,8 @@ type Exemption uint8
 const (
 	// NotExempt is for ordinary requests.
 	NotExempt Exemption = iota
-	// Free is for requests that cannot carry a command: probes, renewals of owners, and steps that only end a transaction.
+	// Free is for requests that cannot carry a command: probes, renewals of owners, and steps that only keep a transaction
+	// alive or end it.
 	Free
 	// LaterStep is for a step that claims to continue a transaction, and has operations.
 	LaterStep
@@ -121,6 +122,13 @@ func ExemptionOf(user string, q *flotillav1.Request) Exemption {
 	case flotillav1.Txn_RESOLVE, flotillav1.Txn_ASK, flotillav1.Txn_LIFT:
 		if len(txn.Parts) == 0 {
 			return Free
+		}
+	case flotillav1.Txn_PREPARE:
+		// If an earlier step has left a debt, waiting for it would abort every attempt of the transaction.
+		if txn.HoldsLocks && len(txn.Parts) == 0 {
+			return Free
+		} else if txn.HoldsLocks {
+			return LaterStep
 		}
 	case flotillav1.Txn_DECIDE:
 		if len(txn.Participants) > 0 {
