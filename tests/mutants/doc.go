@@ -55,8 +55,8 @@
 //	ERROR       the row does not fit the code: its text was changed or moved, the
 //	            mutant does not compile, or a test was renamed. Adapt the row.
 //
-// "go test -tags long ./tests/mutants" finds most errors of the table within a
-// minute, without running the mutants. Run it after changing source that the
+// "go test -tags long ./tests/mutants" finds most errors of the table within a few
+// minutes, without running the mutants. Run it after changing source that the
 // table quotes.
 //
 // With -sim there is a column for each simulation that uses the changed package.

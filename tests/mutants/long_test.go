@@ -16,6 +16,20 @@ import (
 
 func TestLongEveryMutantFits(t *testing.T) { TestEveryMutantFits(t) }
 
+func TestLongTheSharedBuildCompiles(t *testing.T) {
+	root, err := moduleRoot()
+	if err != nil {
+		t.Fatal(err)
+	}
+	shared, err := newSharedBuild(root, t.TempDir(), allMutants())
+	if err == nil {
+		err = shared.compile(t.Context(), root)
+	}
+	if err != nil {
+		t.Error(err)
+	}
+}
+
 // toy is a tiny module whose tests catch only some bugs.
 var toy = map[string]string{
 	"go.mod": "module toy\n\ngo 1.26\n",
@@ -142,6 +156,11 @@ func TestLongTrialReportsSurvivors(t *testing.T) {
 	s.mutants = []*mutant{{name: "any", changes: killed.changes, killers: by(".", "TestGone")}}
 	if err := s.run(t.Context()); err == nil || !strings.Contains(err.Error(), "TestGone does not pass") {
 		t.Errorf("with a test that does not exist, the trial returned %v, want an error that names it", err)
+	}
+
+	s.mutants = []*mutant{killed, {name: "typo", changes: in("toy.go", "a + b", "a + c"), killers: killed.killers}}
+	if err := s.run(t.Context()); err == nil || !strings.Contains(err.Error(), "typo:") {
+		t.Errorf("with a mutant that does not compile, the trial returned %v, want an error that names it", err)
 	}
 }
 

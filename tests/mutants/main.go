@@ -107,6 +107,9 @@ func (s *trial) run(ctx context.Context) error {
 	}
 	defer os.RemoveAll(dir)
 	shared, err := newSharedBuild(s.root, dir, s.mutants)
+	if err == nil {
+		err = shared.compile(ctx, s.root)
+	}
 	if err != nil {
 		return err
 	}

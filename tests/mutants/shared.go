@@ -1,11 +1,13 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"go/ast"
 	"go/parser"
 	"go/token"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -35,6 +37,8 @@ type sharedBuild struct {
 	dir     string
 	overlay string
 	mutants []*mutant
+	// packages has the directories of the changed files.
+	packages []string
 }
 
 // branch is text to insert into a file.
@@ -62,11 +66,26 @@ func newSharedBuild(root, dir string, mutants []*mutant) (*sharedBuild, error) {
 			return nil, err
 		}
 		texts[path] = s.withBranches(branches)
+		b.packages = append(b.packages, filepath.Dir(path))
 		texts[filepath.Join(filepath.Dir(path), "planted_bug.go")] = fmt.Sprintf(switchFile, s.pkg, switchVariable)
 	}
 	var err error
 	b.overlay, err = overlay.Write(dir, texts)
 	return b, err
+}
+
+// compile returns an error that names the mutants that do not compile. One of them would keep all mutants of the
+// importing packages out of the shared build, and a full run would then take hours longer.
+func (b *sharedBuild) compile(ctx context.Context, root string) error {
+	if len(b.packages) == 0 {
+		return nil
+	}
+	cmd := exec.CommandContext(ctx, "go", append([]string{"build", "-tags", "long", "-overlay", b.overlay, "-o", os.DevNull}, b.packages...)...)
+	cmd.Dir = root
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("the shared build does not compile, so adapt these rows: %w\n%s", err, out)
+	}
+	return nil
 }
 
 // use makes a run use the shared build, with the named mutant or none.

@@ -195,7 +195,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-stop-fails-calls",
 			breaks:  "a stopping node completes the calls in progress",
-			changes: in("internal/etcd/door/server.go", "\ts.drain(ctx)\n", "\tclose(s.stopping)\n"),
+			changes: in("internal/etcd/door/server.go", "\ts.drain(ctx)\n", "\ts.beginStopping()\n"),
 			killers: by("./node", "TestEtcdClientsOfSeveralNodes"),
 		},
 		{
