@@ -1,9 +1,9 @@
 package partition
 
 import (
-	"context"
 	"errors"
 	"io"
+	"slices"
 	"testing"
 
 	"google.golang.org/grpc/balancer"
@@ -14,7 +14,6 @@ import (
 // TestAResultThatRacesWithTheLossOfALeaseStands loses the lease when gRPC has a result, but has not returned it yet.
 func TestAResultThatRacesWithTheLossOfALeaseStands(t *testing.T) {
 	lease := new(workerLease)
-	lease.ctx, lease.lose = context.WithCancel(t.Context())
 	ctx, a := beginAttempt(t.Context())
 	done := a.tie(lease)
 	lease.lose()
@@ -27,5 +26,24 @@ func TestAResultThatRacesWithTheLossOfALeaseStands(t *testing.T) {
 	}
 	if err := a.explain(status.FromContextError(ctx.Err()).Err()); !errors.Is(err, ErrWorkerLost) || a.wasLostUnsent() {
 		t.Errorf("got %v, want an unknown outcome and no further attempt", err)
+	}
+}
+
+func TestALostLeaseCancelsTheNewestAttemptFirst(t *testing.T) {
+	lease := new(workerLease)
+	var cancelled []int
+	tie := func(number int) func(balancer.DoneInfo) {
+		a := &attempt{cancel: func() { cancelled = append(cancelled, number) }}
+		return a.tie(lease)
+	}
+	tie(1)
+	done := tie(2)
+	tie(3)
+	done(balancer.DoneInfo{})
+	lease.lose()
+	// gRPC may have picked the connection just before the loss.
+	tie(4)
+	if want := []int{3, 1, 4}; !slices.Equal(cancelled, want) {
+		t.Errorf("the attempts %v were cancelled, want %v", cancelled, want)
 	}
 }

@@ -44,20 +44,6 @@ type keyBalancer struct {
 	leases map[uint64]*workerLease
 }
 
-// workerLease is a worker's lease as its callers see it.
-type workerLease struct {
-	set    string
-	worker Member
-	token  uint64
-	// ctx ends when the table lists the lease as lost. It never ends if the worker leaves in order.
-	ctx  context.Context
-	lose context.CancelFunc
-}
-
-func (l *workerLease) lostError() error {
-	return &codedError{codes.Unavailable, fmt.Errorf("worker %q of set %q: %w", l.worker.Name, l.set, ErrWorkerLost)}
-}
-
 // UpdateClientConnState implements balancer.Balancer.
 func (b *keyBalancer) UpdateClientConnState(state balancer.ClientConnState) error {
 	r, _ := state.ResolverState.Attributes.Value(resolutionKey{}).(*resolution)
@@ -85,7 +71,6 @@ func (b *keyBalancer) updateLeases(r *resolution) {
 		l := b.leases[e.Lease]
 		if l == nil {
 			l = &workerLease{set: r.set, worker: memberOf(e), token: e.Lease}
-			l.ctx, l.lose = context.WithCancel(context.Background())
 		}
 		leases[e.Lease] = l
 	}
@@ -168,7 +153,7 @@ type linkPicker struct {
 
 // Pick implements balancer.Picker.
 func (p linkPicker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
-	if p.picker == nil || p.lease.ctx.Err() != nil {
+	if p.picker == nil || p.lease.isLost.Load() {
 		return balancer.PickResult{}, balancer.ErrNoSubConnAvailable
 	}
 	result, err := p.picker.Pick(info)

@@ -128,14 +128,17 @@ func beginAttempt(ctx context.Context) (context.Context, *attempt) {
 // tie makes the loss of a lease cancel the attempt. gRPC calls the result when it is done with the picked connection.
 func (a *attempt) tie(lease *workerLease) func(balancer.DoneInfo) {
 	a.maybeSent.Store(true)
-	untie := context.AfterFunc(lease.ctx, func() {
-		a.lost.Store(lease)
-		a.cancel()
-	})
+	untie := lease.add(a)
 	return func(info balancer.DoneInfo) {
 		untie()
 		a.maybeSent.Store(info.BytesSent)
 	}
+}
+
+// abort cancels the attempt because of the loss of a lease. It does not block.
+func (a *attempt) abort(lease *workerLease) {
+	a.lost.Store(lease)
+	a.cancel()
 }
 
 // wasLostUnsent reports whether a failed attempt can go to the next owner. It may have waited for its turn on a connection
