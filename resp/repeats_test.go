@@ -237,7 +237,12 @@ func TestAPipelineTakesTheTimeOfACommand(t *testing.T) {
 		}
 		c := dial(t, s.Addr().String())
 		const n = 20
-		c.send(strings.Repeat(array("GET", "{down}")+array("SET", "{down}", "v"), n) + array("INCR", "n"))
+		for range n {
+			c.send(array("GET", "{down}") + array("SET", "{down}", "v"))
+			// Commands that arrive together would share a request.
+			time.Sleep(100 * time.Microsecond)
+		}
+		c.send(array("INCR", "n"))
 		for range 2 * n {
 			if got := c.reply(); !strings.HasPrefix(got, "-NOTAPPLIED ") {
 				t.Fatalf("a command for the shard that is down got %q, want NOTAPPLIED", got)
