@@ -262,16 +262,26 @@ func TestAStepWaitsForRoom(t *testing.T) {
 // TestStalledClientsMakeRoom checks that clients that stop reading or sending are disconnected if another client needs
 // their memory.
 func TestStalledClientsMakeRoom(t *testing.T) {
-	for name, stallingInput := range map[string]string{
-		"readers": strings.Repeat(array("GET", "k"), 8),
-		"senders": array("SET", "k", kib(1000))[:900<<10],
+	for name, stalling := range map[string]struct {
+		clients int
+		input   string
+	}{
+		"readers":   {4, strings.Repeat(array("GET", "k"), 8)},
+		"uploaders": {4, array("SET", "k", kib(1000))[:900<<10]},
+		// These commands are too small for an upload. They get grants, because so many connections have small allowances.
+		"senders with grants": {24, array("SET", "k", kib(60))[:50<<10]},
 	} {
 		t.Run(name, func(t *testing.T) {
 			runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 				c := n.dial()
 				c.expect("+OK\r\n", "SET", "k", kib(1000))
-				for range 4 {
-					go io.WriteString(n.dial().nc, stallingInput)
+				var clients []*rawClient
+				for range stalling.clients {
+					clients = append(clients, n.dial())
+				}
+				time.Sleep(time.Second) // The gate lowers the allowance.
+				for _, client := range clients {
+					go io.WriteString(client.nc, stalling.input)
 				}
 				time.Sleep(time.Second)
 				c.expect("+OK\r\n", "SET", "k", kib(1500))
@@ -369,17 +379,29 @@ func TestReadsOfClientsThatGaveUpAreDropped(t *testing.T) {
 }
 
 func TestALargeWriteRunsAfterItsClientHasGone(t *testing.T) {
-	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
-		free, c := n.fill(), n.dial()
-		c.send(array("SET", "k", "v") + array("SET", "k", kib(100)))
-		n.expectWaiters(1)
-		// Close the owner, as a reset of the connection would.
-		n.gate.ByTag(admit.Tag(n.lastOwner.Load())).Close()
-		n.expectWaiters(1)
-		free()
-		time.Sleep(time.Second)
-		n.dial().expect(":102400\r\n", "STRLEN", "k")
-	})
+	command := array("SET", "k", kib(100))
+	// earlyBytes is how much of the command arrives before the memory is full.
+	for name, earlyBytes := range map[string]int{
+		"while it waits for its upload": 0,
+		"while it waits for its grant":  len(command) - 1,
+	} {
+		t.Run(name, func(t *testing.T) {
+			runOnSmallNode(t, func(t *testing.T, n *smallNode) {
+				c := n.dial()
+				c.send(array("SET", "k", "v") + command[:earlyBytes])
+				n.expectWaiters(0)
+				free := n.fill()
+				c.send(command[earlyBytes:])
+				n.expectWaiters(1)
+				// Close the owner, as a reset of the connection would.
+				n.gate.ByTag(admit.Tag(n.lastOwner.Load())).Close()
+				n.expectWaiters(1)
+				free()
+				time.Sleep(time.Second)
+				n.dial().expect(":102400\r\n", "STRLEN", "k")
+			})
+		})
+	}
 }
 
 func TestAPausedWriteHoldsNoReservation(t *testing.T) {

@@ -10,6 +10,12 @@ func admitMutants() []*mutant {
 			killers: by("./resp", "TestALargeWriteRunsAfterItsClientHasGone"),
 		},
 		{
+			name:    "admit-drops-upload-of-disconnected-client",
+			breaks:  "a large Redis write is read to its end even if its client has disconnected",
+			changes: in("internal/base/admit/upload.go", "return wait(u.owner.gate.Anonymous())", "return err"),
+			killers: by("./resp", "TestALargeWriteRunsAfterItsClientHasGone"),
+		},
+		{
 			name:    "admit-ignores-reserved-memory",
 			breaks:  "memory that is reserved for a request does not count as free",
 			changes: in("internal/base/admit/memory.go", " - g.memory.reserved\n", "\n"),

@@ -47,6 +47,12 @@ func redisCrowdMutants() []*mutant {
 			killers: by(resp, "TestStalledClientsMakeRoom"),
 		},
 		{
+			name:    "stalled-redis-uploader-stays",
+			breaks:  "a client that stops in the middle of an upload cannot make others wait forever",
+			changes: in("internal/base/admit/upload.go", "u.owner.AddPending(bytes - u.pendingBytes)", ""),
+			killers: by(resp, "TestStalledClientsMakeRoom"),
+		},
+		{
 			name:    "stalled-redis-sender-stays",
 			breaks:  "a client that stops in the middle of sending a command cannot make others wait forever",
 			changes: in("resp/input.go", "in.owner.AddPending(bytes - in.awaitedBytes)", ""),
