@@ -25,6 +25,12 @@ func (r *rig) makeUnreadable(t *testing.T, name []byte) statestore.KeyRange {
 
 // lose deletes a key of shard 0 as a recovery does. backlog is the number of entries that are not applied yet.
 func (r *rig) lose(t *testing.T, name string, backlog raft.Index) {
+	r.storeLoss(t, name, backlog)
+	r.restart(t)
+}
+
+// storeLoss is like lose, but changes only the store.
+func (r *rig) storeLoss(t *testing.T, name string, backlog raft.Index) {
 	view, err := r.replica.View()
 	if err != nil {
 		t.Fatal(err)
@@ -38,7 +44,6 @@ func (r *rig) lose(t *testing.T, name string, backlog raft.Index) {
 	if err := errors.Join(RecordLoss(view, b, []shardmap.ShardID{0}, deleted, r.index+backlog), b.Commit()); err != nil {
 		t.Fatal(err)
 	}
-	r.restart(t)
 }
 
 func (r *rig) has(t *testing.T, shard shardmap.ShardID, name []byte) bool {
@@ -125,15 +130,21 @@ func TestATransactionBringsBackNoLostValue(t *testing.T) {
 }
 
 func TestABatchFromBeforeALossIsCompared(t *testing.T) {
-	r := newOneShardRig(t)
-	version := r.applyOne(t, epoch, plain(0, put("key", "value"))).Results[0].Version
-	batch := r.newBatchWithRead(t, "key", epoch)
-	r.lose(t, "key", 0 /* backlog */)
-	if r.machine.LossIndex() != r.index || r.machine.Writes(0) != version+1 {
-		t.Fatalf("got the loss at %d and %d writes; want it at %d, and %d writes", r.machine.LossIndex(), r.machine.Writes(0), r.index, version+1)
-	}
-	if r.applyOne(t, epoch, batch).Compared {
-		t.Error("the batch has taken effect, although the key that it has read is gone")
+	// A new machine distrusts the basis anyway, because its first entry seems to begin a term. A reloaded one does not.
+	for name, load := range map[string]func(*rig, fataler){"new machine": (*rig).restart, "same machine": (*rig).reload} {
+		t.Run(name, func(t *testing.T) {
+			r := newOneShardRig(t)
+			version := r.applyOne(t, epoch, plain(0, put("key", "value"))).Results[0].Version
+			batch := r.newBatchWithRead(t, "key", epoch)
+			r.storeLoss(t, "key", 0 /* backlog */)
+			load(r, t)
+			if r.machine.LossIndex() != r.index || r.machine.Writes(0) != version+1 {
+				t.Fatalf("got the loss at %d and %d writes; want it at %d, and %d writes", r.machine.LossIndex(), r.machine.Writes(0), r.index, version+1)
+			}
+			if r.applyOne(t, epoch, batch).Compared {
+				t.Error("the batch has taken effect, although the key that it has read is gone")
+			}
+		})
 	}
 }
 

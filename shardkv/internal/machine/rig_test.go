@@ -89,6 +89,12 @@ func (r *rig) open(t fataler) {
 func (r *rig) restart(t fataler) {
 	t.Helper()
 	r.machine = New(rigGroup)
+	r.reload(t)
+}
+
+// reload makes the current machine read the store again, as it does after a snapshot.
+func (r *rig) reload(t fataler) {
+	t.Helper()
 	update, err := r.machine.Reload(r.replica)
 	if err != nil {
 		t.Fatalf("reloading the machine: %v", err)
