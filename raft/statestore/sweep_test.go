@@ -119,7 +119,8 @@ func (w *sweepRig) options() Options {
 	return Options{
 		Dir: "state", FS: fs, Logger: quiet(), MemTableBytes: 8 << 20, OnDamage: func(raft.ReplicaKey) {}, Replicas: w.ids.list,
 		separatedBytesMin: w.separatedBytesMin,
-		OnFatal:           func(err error) { w.t.Errorf("%s: the store has stopped: %v", w.name, err) },
+		// A store that has stopped may hold Pebble's locks forever. Then virtual time stands still and the test cannot end.
+		OnFatal: func(err error) { panic(fmt.Sprintf("%s: %s: the store has stopped: %v", w.t.Name(), w.name, err)) },
 	}
 }
 
