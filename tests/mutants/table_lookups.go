@@ -140,6 +140,12 @@ func lookupMutants() []*mutant {
 			killers: basis,
 		},
 		{
+			name:    "basis-of-earlier-term-trusted",
+			breaks:  "the keys that a leader of an earlier term has read are compared",
+			changes: in("shardkv/internal/machine/machine.go", "if e.Term != m.term {", "if false {"),
+			killers: by("./shardkv/internal/machine", "TestABasisOfAnEarlierTermIsCompared"),
+		},
+		{
 			name:   "basis-check-ignores-clears",
 			breaks: "the check for conflicts notices a cleared key",
 			changes: in("shardkv/internal/machine/effects.go",
