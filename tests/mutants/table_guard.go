@@ -103,7 +103,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-stream-opens-unchecked",
 			breaks:  "a stream is checked before its handler runs",
-			changes: in("node/internal/guard/guard.go", "err != nil {\n\t\treturn err\n\t}\n\treturn handle(server, s)", "false {\n\t\treturn err\n\t}\n\treturn handle(server, s)"),
+			changes: in("node/internal/guard/guard.go", "!info.IsClientStream}\n\tif err := s.check(); err != nil {", "!info.IsClientStream}\n\tif err := s.check(); false {"),
 			killers: by(guard, "TestStreamsAreCheckedAgain"),
 		},
 		{
