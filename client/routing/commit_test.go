@@ -566,6 +566,10 @@ func TestPreparesAreRepeatedWhileTheTransactionWaits(t *testing.T) {
 			if waited := b.now.Sub(began); len(keepAlive.Txn.Parts) != 0 || waited != time.Duration(i+1)*keepAliveEvery {
 				t.Fatalf("after %v sent %v, want a Prepare without parts at each keepAliveEvery", waited, keepAlive)
 			}
+			// Only with HoldsLocks does a keep-alive pass the rate of a user in debt.
+			if hasPrepared := shard == 0; keepAlive.Txn.HoldsLocks != hasPrepared {
+				t.Fatalf("sent %v, want HoldsLocks only if the group has prepared", keepAlive)
+			}
 			if i != 2 {
 				b.answer(keepAlive, []flotillav1.Code{flotillav1.Code_OK, flotillav1.Code_BUSY}[shard], comparesHold)
 			}

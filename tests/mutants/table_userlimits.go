@@ -62,7 +62,7 @@ func userLimitMutants() []*mutant {
 			name:    "user-limits-delay-keep-alives",
 			breaks:  "a transaction stays alive while its user is in debt",
 			changes: in("client/routing/commit.go", "HoldsLocks: p.isPrepared}", "HoldsLocks: false}"),
-			killers: by(virtual, "TestATransactionAboveTheRateCommits"),
+			killers: by("./client/routing", "TestPreparesAreRepeatedWhileTheTransactionWaits"),
 		},
 	}
 }
