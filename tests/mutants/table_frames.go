@@ -30,10 +30,10 @@ func frameMutants() []*mutant {
 		},
 		{
 			name:   "reads-at-followers-do-not-count",
-			breaks: "reads that are spread evenly over the shards move no shard, even if all arrive at one node",
+			breaks: "from level 5 on, reads count for the planner whether the node that serves them leads or follows",
 			changes: in("shardctrler/loads.go",
 				"if !followersReport {", "if true {"),
-			killers: by("./tests/virtual", "TestEvenReadsAtOneNodeMoveNoShard"),
+			killers: by("./shardctrler", "TestReadsAtFollowersCount"),
 		},
 		{
 			name:   "reused-call-keeps-its-options",
