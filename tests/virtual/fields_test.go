@@ -115,5 +115,9 @@ func TestFieldsExpireOnTime(t *testing.T) {
 				s.t.Errorf("at the end %v has %v fields and %v hashes with one field, want 1 and 0", c, fieldCount, hashCount)
 			}
 		}
+		// EXISTS ignores a hash whose fields have all expired, but DEL finds it until the leader has removed it.
+		if left := s.mustDo(s.dial(0), append([]any{"DEL"}, existsCommand[1:]...)...); left != 0 {
+			s.t.Errorf("at the end %v hashes with one expired field are still stored, want 0", left)
+		}
 	})
 }
