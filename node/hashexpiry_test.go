@@ -33,19 +33,24 @@ func TestExpiredFieldsAreSwept(t *testing.T) {
 			}
 			return nil
 		}
+		inDatabase3 := func(key string) string { return string(keyname.InDatabase(3, []byte(key))) }
 		// expireDuring writes fields that expire in ms milliseconds, calls disturb, and waits for their deletion.
 		expireDuring := func(when string, ms int, disturb func()) {
 			t.Helper()
-			do(0, "hset", someExpire, "stays", 1)
-			do(0, "hsetex", someExpire, "px", ms, "fields", 1, "goes", 1)
+			for _, db := range []int{0, 3} {
+				do(db, "hset", someExpire, "stays", 1)
+				do(db, "hsetex", someExpire, "px", ms, "fields", 1, "goes", 1)
+			}
 			do(0, "hsetex", allExpire, "px", ms, "fields", 2, "a", 1, "b", 1)
 			do(3, "hsetex", allExpire, "px", ms, "fields", 1, "a", 1)
 			disturb()
 			wait.For(t, "fields are swept "+when, func() bool {
 				// largeHash is the stored type of a large hash without the flag for expiring fields.
 				const largeHash = 0x41
+				// Only someExpire proves a sweep, because a read takes a hash with only expired fields for absent.
 				return storedRecord(someExpire).GetType() == largeHash && storedRecord(allExpire).GetStatus() == flotillav1.Result_ABSENT &&
-					storedRecord(string(keyname.InDatabase(3, []byte(allExpire)))).GetStatus() == flotillav1.Result_ABSENT
+					storedRecord(inDatabase3(someExpire)).GetType() == largeHash &&
+					storedRecord(inDatabase3(allExpire)).GetStatus() == flotillav1.Result_ABSENT
 			})
 			if got, err := c.Hash(someExpire).Len(ctx); got != 1 || err != nil {
 				t.Fatalf("%s the hash has %d fields (%v), want 1", when, got, err)
