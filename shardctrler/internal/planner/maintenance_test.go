@@ -128,7 +128,8 @@ func TestMaintenanceDelaysNoOtherRepair(t *testing.T) {
 	f := maintenanceFleet(t, 5, "a")
 	replicas := topology.ReplicasAt(f.state, 1)
 	f.mustOrder(maintain(1))
-	f.silence(time.Hour, func(n topology.Node) bool { return n.ID <= 2 })
+	// After OutageWait, node 2 would be replaced even if too many nodes were down.
+	f.silence(topology.OutageWait(f.state.Policy)/2, func(n topology.Node) bool { return n.ID <= 2 })
 	if f.settleAndCountCopies() == 0 || topology.ReplicasAt(f.state, 1) != replicas {
 		t.Errorf("the groups are %v; want node 2 replaced, but not node 1", f.state.Groups)
 	}
