@@ -50,7 +50,7 @@ func maintenanceMutants() []*mutant {
 			name:    "maintenance-shrinks-the-config-group",
 			breaks:  "a drain keeps the size of the config group if a node in maintenance can take the replica later",
 			changes: in(planner+"/plan_replicas.go", "countFreeLater(topology.MaintenancesOf(view.state), view, voters)", "0"),
-			killers: by("./"+planner, "TestMaintenanceOfTheOnlyTargetDelaysADrain"),
+			killers: by("./"+planner, "TestAConfigGroupOfFiveWaitsForATargetInMaintenance"),
 		},
 		{
 			name:    "maintenance-ends-in-probation",

@@ -152,6 +152,21 @@ func TestMaintenanceOfTheOnlyTargetDelaysADrain(t *testing.T) {
 	}
 }
 
+// A config group of three would keep its size anyway, because of ConfigReplicasMin.
+func TestAConfigGroupOfFiveWaitsForATargetInMaintenance(t *testing.T) {
+	f := maintenanceFleet(t, 5, "a")
+	if members := f.state.Groups[0].Members; len(members) != 5 {
+		t.Fatalf("the config group begins with %v, want 5 members", members)
+	}
+	f.join(machines(1, "a", 2, 100*gb)...)
+	f.mustOrder(maintain(6))
+	f.mustOrder(topology.DrainNode{Node: 1})
+	f.settle()
+	if g := f.state.Groups[0]; len(g.Members) != 5 || !topology.HasMember(g, 1) {
+		t.Errorf("the config group has %v, want its 5 members to wait where they were", g.Members)
+	}
+}
+
 func TestMaintenanceSuspendsProbation(t *testing.T) {
 	f := maintenanceFleet(t, 4, "a")
 	f.mustOrder(maintain(1))
