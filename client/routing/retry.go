@@ -142,12 +142,12 @@ func (r *Router) handleFailure(now time.Time, c *Call, cause Cause, d detail) {
 // needsLongerAttempt reports whether a node has given up on read-only Redis commands because their attempt was nearly
 // over. The node keeps nothing of their work, so commands that need more than one attempt's time would never finish.
 // A node says that it is busy if the commands were waiting for their next run.
-func (r *Router) needsLongerAttempt(now time.Time, c *Call, cause Cause, kind refusals.Kind) bool {
+func (c *Call) needsLongerAttempt(now time.Time, timeout time.Duration, cause Cause, kind refusals.Kind) bool {
 	if c.kind != kindRead || !hasRedisCommands(c.Request) || c.attempt.local || c.mayTakeLong() {
 		return false
 	}
 	hasGivenUp := kind == refusals.TimedOut || cause == Cause(flotillav1.Code_BUSY)
-	return hasGivenUp && now.Sub(c.attempt.sentAt) >= r.attemptTimeout(c)*3/4
+	return hasGivenUp && now.Sub(c.attempt.sentAt) >= timeout*3/4
 }
 
 // wasCutShort reports whether a retry has timed out at its node only because the call's deadline left it almost no time.
