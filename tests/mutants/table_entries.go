@@ -7,7 +7,7 @@ func frozenEntryMutants() []*mutant {
 		{
 			name:    "kind-of-entry-without-a-history",
 			breaks:  "a pinned history applies each kind of entry",
-			changes: in(machine+"/command.go", "\tcase commandInsert:\n", "\tcase commandInsert, 46:\n"),
+			changes: in(machine+"/command_decode.go", "\tcase commandInsert:\n", "\tcase commandInsert, 46:\n"),
 			killers: by("./"+machine, "TestReleasedBytes"),
 		},
 		{

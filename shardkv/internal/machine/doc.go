@@ -39,7 +39,7 @@
 //
 // # Where to find things
 //
-//	command.go, move_entry.go, move_item.go                     log entries and their encoding
+//	command*.go, move_entry.go, move_item.go                    log entries and their encoding
 //	record.go, keys.go, answer.go, codes.go                     stored records and answers, and their encoding
 //	machine.go, level.go, time.go                               applies entries, at the group's feature level and time
 //	apply_write.go, effects.go, operations.go, bounds.go        a write, its operations, its limits
@@ -106,7 +106,7 @@
 // # Adding a kind of entry
 //
 //  1. Describe it at a feature level that is not released yet, in package protocol. Propose it only from that level on.
-//  2. In command.go, give it an unused number, and cases in EncodeCommand and decodeCommand. Its type needs isCommand.
+//  2. Give it an unused number in command.go, and cases in EncodeCommand and decodeCommand. Its type needs isCommand.
 //  3. Apply it in Machine.applyCommand, and refuse it below its level. If it reads or writes values, add it to the check of
 //     the entry's work there.
 //  4. Say in Closure.Refuse whether a closed group takes it. By default it does.
