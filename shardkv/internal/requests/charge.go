@@ -20,7 +20,7 @@ func Commands(all ...*flotillav1.Request) (sum int) {
 		}
 		n := max(len(q.GetOps()), len(q.GetOtherwise()))
 		for _, p := range q.GetTxn().GetParts() {
-			if readsNothing := p.GetCheck() || len(p.GetOps()) == 0; !readsNothing || q.Txn.Step != flotillav1.Txn_READ {
+			if isCharged(q.Txn.Step, p) {
 				n += max(len(p.GetOps()), len(p.GetOtherwise()), 1)
 			}
 		}
@@ -35,6 +35,15 @@ func Commands(all ...*flotillav1.Request) (sum int) {
 		sum += n
 	}
 	return sum
+}
+
+// isCharged reports whether a part of a transaction counts against the rate. A part of a READ is free if it has no keys,
+// or only checks keys that an earlier READ has paid for.
+func isCharged(step flotillav1.Txn_Step, p *flotillav1.TxnPart) bool {
+	if step != flotillav1.Txn_READ {
+		return true
+	}
+	return !p.GetCheck() && len(p.GetOps()) > 0
 }
 
 // ClearID returns a number that the requests of one Clear of a Go client share. It returns false for other requests.
