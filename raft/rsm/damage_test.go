@@ -102,6 +102,8 @@ func TestFilesAreCheckedInTheBackground(t *testing.T) {
 		w.start(1)
 		_, err := w.groupAt(1).Propose(w.timeout(callMax), []byte("put c"))
 		w.must(errors.Join(err, w.node(1).stores.states.Flush()))
+		// Let the store finish the work that follows a flush. It could find the damage too.
+		time.Sleep(time.Second)
 		w.flipBlob(1, "c")
 		w.wantProblem(1, 2*time.Minute, "is damaged")
 	})

@@ -1,13 +1,32 @@
 package main
 
-// fetchMutants returns bugs in the stale fetches of reads of several groups.
+// fetchMutants returns bugs in reads of several groups, mostly in their stale fetches.
 func fetchMutants() []*mutant {
 	const (
 		routing = "./client/routing"
 		rules   = "client/routing/stalefetch.go"
 		read    = "client/routing/multiread.go"
+		changes = "shardkv/internal/reads/changes.go"
 	)
 	return []*mutant{
+		{
+			name:    "check-trusts-a-page-without-its-owner",
+			breaks:  "a page that may be newer than the first read counts as changed, unless its owner is unchanged",
+			changes: in(changes, "return len(ownersToCheck) > 0", "return false"),
+			killers: by("./shardkv", "TestAPageIsCheckedAgain"),
+		},
+		{
+			name:    "check-takes-a-receipt-for-a-page",
+			breaks:  "a new receipt counts as a change, although its owner is unchanged",
+			changes: in(changes, "keyspace.Kind(r.Type) != keyspace.KindReceipt", "keyspace.Kind(r.Type) != 0"),
+			killers: by("./shardkv", "TestAPageIsCheckedAgain"),
+		},
+		{
+			name:    "slow-read-gets-no-longer-attempt",
+			breaks:  "read-only commands finish although they need more than the first attempt's time",
+			changes: in("client/routing/retry.go", "return hasGivenUp && now", "return false && hasGivenUp && now"),
+			killers: by(routing, "TestSlowReadOnlyCommandsGetLongerAttempts"),
+		},
 		{
 			name:    "stale-fetch-not-checked",
 			breaks:  "the leaders check what a stale fetch has read",

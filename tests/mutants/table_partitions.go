@@ -80,6 +80,12 @@ func partitionMutants() []*mutant {
 			killers: by(planPkg, "TestNewcomersTryInTurnAfterAFailure"),
 		},
 		{
+			name:    "partition-cancels-oldest-call-first",
+			breaks:  "a call that waits for a stream is not sent to a lost worker",
+			changes: in("client/partition/grpc_lease.go", "e := l.attempts.Front(); e != nil; e = e.Next()", "e := l.attempts.Back(); e != nil; e = e.Prev()"),
+			killers: by("./client/partition", "TestALostLeaseCancelsTheNewestAttemptFirst"),
+		},
+		{
 			name:    "partition-never-parked",
 			breaks:  "a partition kills at most two serving workers",
 			changes: in("internal/partitions/plan/failures.go", "len(t.Victims) == victimsMax &&", "len(t.Victims) > victimsMax &&"),

@@ -56,7 +56,7 @@ func pingMutants() []*mutant {
 			name:    "bytes-from-peer-do-not-count-as-alive",
 			breaks:  "a peer counts as up while its data arrives, even if its pings wait behind that data",
 			changes: in("raft/transport/server.go", "if sock != nil {", "if false {"),
-			killers: by("./node", "TestASlowCopyFromTheLogEnds"),
+			killers: by(transport, "TestAMessageMayTakeLongerThanAllTimeouts"),
 		},
 	}
 }
