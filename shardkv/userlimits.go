@@ -63,7 +63,7 @@ func (r *limitedRequest) begin(message *messageMemory) {
 	switch exemption := requests.ExemptionOf(seat.User(), q); {
 	case exemption == requests.Free:
 		r.commands = 0
-	case exemption == requests.LaterStep && seat.TryTakeForLaterStep(r.commands):
+	case exemption == requests.LaterStep && r.tryPassAsLaterStep():
 	case exemption == requests.LockRenewal && seat.TryTakeAhead(r.commands):
 	case !seat.TryTake(r.commands):
 		message.releaseShare()
@@ -71,6 +71,16 @@ func (r *limitedRequest) begin(message *messageMemory) {
 		return
 	}
 	r.submit(message)
+}
+
+// tryPassAsLaterStep lets the step of a transaction pass the waiting requests. It may be charged less than it has
+// commands, and must not get more back if it is refused.
+func (r *limitedRequest) tryPassAsLaterStep() bool {
+	charged, ok := r.seat.TryTakeForLaterStep(r.commands)
+	if ok {
+		r.commands = charged
+	}
+	return ok
 }
 
 func (r *limitedRequest) submit(message *messageMemory) {

@@ -59,6 +59,12 @@ func userLimitMutants() []*mutant {
 			killers: by(virtual, "TestATransactionAboveTheRateCommits"),
 		},
 		{
+			name:    "user-limits-give-back-too-much",
+			breaks:  "a refused step gets back only what it was charged",
+			changes: in("shardkv/userlimits.go", "r.commands = charged", "_ = charged"),
+			killers: by("./shardkv", "TestARedirectedLaterStepErasesNoDebt"),
+		},
+		{
 			name:    "user-limits-delay-keep-alives",
 			breaks:  "a transaction stays alive while its user is in debt",
 			changes: in("client/routing/commit.go", "HoldsLocks: p.isPrepared}", "HoldsLocks: false}"),

@@ -27,9 +27,12 @@ func (b *bucket) delay(cost, capacity, rate int) time.Duration {
 // take removes tokens, even if that leaves a debt.
 func (b *bucket) take(tokens int) { b.missing += float64(tokens) }
 
-// takeUpTo is like take, but forgives what would make the bucket lack more than missingMax tokens.
-func (b *bucket) takeUpTo(tokens, missingMax int) {
-	b.missing = max(b.missing, min(b.missing+float64(tokens), float64(missingMax)))
+// takeUpTo is like take, but forgives what would make the bucket lack more than missingMax tokens. It returns
+// how many it has taken.
+func (b *bucket) takeUpTo(tokens, missingMax int) (taken int) {
+	taken = max(min(tokens, int(float64(missingMax)-b.missing)), 0)
+	b.take(taken)
+	return taken
 }
 
 func (b *bucket) giveBack(tokens int) { b.missing = max(b.missing-float64(tokens), 0) }

@@ -15,25 +15,24 @@ const (
 )
 
 // TryTakeForLaterStep is TryTake for a step of a transaction that holds locks. Such a step passes the waiting requests,
-// and its commands are charged afterwards.
+// and is charged only as many of its commands as leave a debt of a second. At most those may be given back.
 //
 // The node cannot tell whether the transaction has really begun at another node. But if it has, its first step has
-// passed the rate there. So the result is false if there are more steps than all nodes together would have let through.
-func (s *Seat) TryTakeForLaterStep(commands int) bool {
+// passed the rate there. So ok is false if there are more steps than all nodes together would have let through.
+func (s *Seat) TryTakeForLaterStep(commands int) (charged int, ok bool) {
 	t := &s.user.turns
 	rate := t.lock()
 	defer t.mu.Unlock()
 	if rate == 0 {
-		return true
+		return 0, true
 	}
 	clusterRate := rate * max(int(s.user.limiter.nodes.Load()), 1)
 	t.laterSteps.refill(time.Now(), clusterRate)
 	if t.laterSteps.delay(1, max(clusterRate, passesMin), clusterRate) > 0 {
-		return false
+		return 0, false
 	}
 	t.laterSteps.take(1)
-	t.bucket.takeUpTo(commands, rate)
-	return true
+	return t.bucket.takeUpTo(commands, rate), true
 }
 
 // TryTakeAhead is TryTake for a request that keeps or releases a lock, and cannot wait. It passes the waiting requests,

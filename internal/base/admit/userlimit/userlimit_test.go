@@ -140,12 +140,16 @@ func TestLaterStepsPassButAreBounded(t *testing.T) {
 		l.SetNodes(3)
 		c := connect(l, "batch")
 		c.TryTake(25)
-		passed := 0
-		for passed < 1000 && c.TryTakeForLaterStep(5) {
-			passed++
+		passed, chargedSum := 0, 0
+		for ; passed < 1000; passed++ {
+			charged, ok := c.TryTakeForLaterStep(4)
+			if !ok {
+				break
+			}
+			chargedSum += charged
 		}
-		if passed != 300 {
-			t.Errorf("%d steps have passed at once; want the rate of three nodes", passed)
+		if passed != 300 || chargedSum != 75 {
+			t.Errorf("%d steps have passed at once, and were charged %d; want the rate of three nodes, and 75", passed, chargedSum)
 		}
 		began := time.Now()
 		if err := c.take(25); err != nil || time.Since(began).Round(10*time.Millisecond) != time.Second {
