@@ -47,7 +47,7 @@ func (s moveStep) String() string {
 	return [...]string{"none", "ordered", "importing", "exporting", "handed-off", "served", "deleted", "done"}[s]
 }
 
-// moveScenario moves a shard in an otherwise healthy cluster, and injects one
+// moveScenario moves a shard in a cluster with few other faults, and injects one
 // fault when the move reaches a given step.
 type moveScenario struct {
 	*testing.T
@@ -64,6 +64,7 @@ type moveScenario struct {
 	// orderedAt is the time at which the move was requested, or 0 before that.
 	orderedAt      time.Duration
 	lastPoll       time.Duration
+	isInjecting    bool
 	faultsInjected int
 	reachedStep    moveStep
 }
@@ -97,7 +98,7 @@ func TestEachStepOfAMove(t *testing.T) {
 	}
 }
 
-// newWorld returns a cluster with two groups, and without faults.
+// newWorld returns a cluster with two groups. Its only faults are those aimed at steps of transactions.
 func (s *moveScenario) newWorld(o Options) *world {
 	w := newWorld(o)
 	p := &w.profile
@@ -133,6 +134,8 @@ func (s *moveScenario) run(seed uint64) {
 		s.Fatalf("seed %d: %v", seed, r.Violation)
 	case s.faultsInjected == 0:
 		s.Fatalf("the move reached step %v, want %v", s.reachedStep, s.step)
+	case s.twice && s.faultsInjected != 2:
+		s.Fatal("the second fault was not injected")
 	case s.reachedStep != stepDone:
 		s.Fatalf("the move got stuck at step %v", s.reachedStep)
 	}
@@ -149,7 +152,8 @@ func (s *moveScenario) poll() {
 	}
 	s.lastPoll = w.now
 	s.reachedStep = max(s.reachedStep, s.currentStep())
-	if s.faultsInjected == 0 && s.reachedStep >= s.step {
+	if !s.isInjecting && s.reachedStep >= s.step {
+		s.isInjecting = true
 		s.inject()
 	}
 }
@@ -230,7 +234,8 @@ func (s *moveScenario) inject() {
 	group := map[string]raft.GroupID{"source": s.sourceGroup, "target": s.targetGroup, "config": raft.ConfigGroup}[s.victim]
 	n := s.w.leader(group)
 	if n == nil {
-		// poll will try again after the next event.
+		// One of the faults that are aimed at transactions may have hit the leader.
+		s.w.after(pollEvery, s.inject)
 		return
 	}
 	s.faultsInjected++
