@@ -11,6 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/goredis"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/node"
 )
@@ -18,7 +19,8 @@ import (
 // redisAt returns a Redis client of one node. It repeats no command.
 func (l *narrowLab) redisAt(node int) *redis.Client {
 	c := redis.NewClient(&redis.Options{Addr: l.RESP(node), MaxRetries: -1, ReadTimeout: time.Minute, PoolSize: 16,
-		Dialer: func(ctx context.Context, network, addr string) (net.Conn, error) { return l.Dial(ctx, network, addr) }})
+		MaintNotificationsConfig: goredis.NoMaintenanceNotifications(),
+		Dialer:                   func(ctx context.Context, network, addr string) (net.Conn, error) { return l.Dial(ctx, network, addr) }})
 	l.t.Cleanup(func() { c.Close() })
 	return c
 }

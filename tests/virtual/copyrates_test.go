@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/goredis"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
@@ -61,7 +62,8 @@ func drainOrder(node uint64) order {
 
 // startFastWrites sends 7 MB a second. The function command returns the n-th command without its value.
 func startFastWrites(t *testing.T, c *nodetest.Cluster, command func(n int) []any) (stop func()) {
-	conn := redis.NewClient(&redis.Options{Addr: c.RESP(0), Dialer: c.Dial, ReadTimeout: time.Minute})
+	conn := redis.NewClient(&redis.Options{Addr: c.RESP(0), Dialer: c.Dial, ReadTimeout: time.Minute,
+		MaintNotificationsConfig: goredis.NoMaintenanceNotifications()})
 	// Pages of zeros would not be stored.
 	value, n := bytes.Repeat([]byte("v"), 350_000), 0
 	stopCallers := startCallers(t, 1, func(int) error {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/goredis"
 	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
@@ -26,7 +27,8 @@ const switchMax = 550*time.Millisecond + 2*memnet.Latency
 func TestAClusterClientGoesOn(t *testing.T) {
 	runScenario(t, killedLeader, "key:0", func(s *scenario) {
 		s.waitAdvertised()
-		r := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{s.FinderAddr(0), s.FinderAddr(1), s.FinderAddr(2)}, Dialer: s.Dial, DialerRetries: 1})
+		r := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{s.FinderAddr(0), s.FinderAddr(1), s.FinderAddr(2)}, Dialer: s.Dial, DialerRetries: 1,
+			MaintNotificationsConfig: goredis.NoMaintenanceNotifications()})
 		defer r.Close()
 		set := func(key string) error { return r.Set(s.t.Context(), key, 1, 0).Err() }
 		s.writeAll(set)

@@ -12,6 +12,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/goredis"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
 
@@ -19,6 +20,7 @@ import (
 func clusterClient(c *nodetest.Cluster) *redis.ClusterClient {
 	return redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{c.FinderAddr(0), c.FinderAddr(1)}, DialerRetries: 1,
 		ClusterStateReloadInterval: time.Hour,
+		MaintNotificationsConfig:   goredis.NoMaintenanceNotifications(),
 		Dialer:                     func(ctx context.Context, network, addr string) (net.Conn, error) { return c.Dial(ctx, network, addr) }})
 }
 

@@ -171,7 +171,8 @@ func TestNotificationsOfWritesRespectRights(t *testing.T) {
 				t.Fatal(err)
 			}
 			o := goredis.DialNode(t, c.Cluster.Cluster, node).Options()
-			client := redis.NewClient(&redis.Options{Addr: o.Addr, Dialer: o.Dialer, Username: user, Password: "secret"})
+			client := redis.NewClient(&redis.Options{Addr: o.Addr, Dialer: o.Dialer, Username: user, Password: "secret",
+				MaintNotificationsConfig: goredis.NoMaintenanceNotifications()})
 			t.Cleanup(func() { client.Close() })
 			return client
 		}

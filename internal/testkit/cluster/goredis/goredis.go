@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/redis/go-redis/v9"
+	"github.com/redis/go-redis/v9/maintnotifications"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
@@ -24,7 +25,15 @@ func DialWithOptions(t testing.TB, c *cluster.Cluster, o redis.Options) *redis.C
 	config := o.TLSConfig
 	o.Dialer = func(ctx context.Context, _, addr string) (net.Conn, error) { return c.DialTLS(ctx, addr, config) }
 	o.MaxRetries, o.DialTimeout, o.ReadTimeout = -1, wait.Deadline, wait.Deadline
+	o.MaintNotificationsConfig = NoMaintenanceNotifications()
 	r := redis.NewClient(&o)
 	t.Cleanup(func() { r.Close() })
 	return r
+}
+
+// NoMaintenanceNotifications returns an option that a client needs in virtual time if it opens several connections at
+// once. go-redis holds a mutex while it asks the server for these notifications, and virtual time cannot advance while
+// another connection waits for that mutex.
+func NoMaintenanceNotifications() *maintnotifications.Config {
+	return &maintnotifications.Config{Mode: maintnotifications.ModeDisabled}
 }
