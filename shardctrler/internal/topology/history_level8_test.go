@@ -7,7 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// drawLevel8 adds the commands of release 0.8.0. It may change until that is released.
+// drawLevel8 adds the commands of release 0.8.0.
 func drawLevel8(h *history, c Command) Command {
 	if len(h.state.Configs) == 0 {
 		return c
