@@ -80,11 +80,11 @@ func TestANewerDataDirIsRefused(t *testing.T) {
 			n := cl.add()
 			n.stop()
 			dir := n.dir()
-			if err := os.WriteFile(filepath.Join(dir, store, "FORMAT"), []byte("flotilla "+store+"store 9\n(0.9.0)\n"), 0o600); err != nil {
+			if err := os.WriteFile(filepath.Join(dir, store, "FORMAT"), []byte("flotilla "+store+"store 10\n(0.10.0)\n"), 0o600); err != nil {
 				t.Fatal(err)
 			}
 			_, err := cl.launch(n.index, cl.Options(n.index))
-			if err == nil || !strings.HasSuffix(err.Error(), "was written by a newer version of flotilla (format 9, this version supports up to 8). The data is intact: start release 0.9.0 or a later one") {
+			if err == nil || !strings.HasSuffix(err.Error(), "was written by a newer version of flotilla (format 10, this version supports up to 9). The data is intact: start release 0.10.0 or a later one") {
 				t.Errorf("with a newer format of %s: got %v, want an error that names the release", store, err)
 			}
 		}
@@ -100,7 +100,7 @@ func TestABuildThatIsTooOldStops(t *testing.T) {
 		if n.followLevel(&shardmap.Map{Level: protocol.Highest + 1}) == nil {
 			t.Error("the node follows a map of a level that it does not support")
 		}
-		const want = "the cluster uses feature level 9, but this version of flotilla supports only levels up to 8: start a newer version on this node"
+		const want = "the cluster uses feature level 10, but this version of flotilla supports only levels up to 9: start a newer version on this node"
 		if err := cl.WaitFailure(0); err.Error() != want {
 			t.Errorf("the node ends with %v", err)
 		}

@@ -224,7 +224,7 @@ func TestUnresponsiveOrOldMembersBlockTheUpgrade(t *testing.T) {
 			if s.Level != 1 || s.Next != topLevel || len(s.WaitingFor) != 2 {
 				t.Fatalf("with Finish = %v, the status is %v, want level 1 and two nodes that block the upgrade", finish, s)
 			}
-			if got := s.Nodes[3]; got.Version != "0.1.0" || !strings.Contains(got.Problem, "0.1.0: restart it with release 0.8.0 or later") {
+			if got := s.Nodes[3]; got.Version != "0.1.0" || !strings.Contains(got.Problem, "0.1.0: restart it with release 0.9.0 or later") {
 				t.Errorf("the old node is %v, want version 0.1.0 and the advice to restart it", got)
 			}
 			if got := s.Nodes[4].Problem; !strings.Contains(got, "it has been down for ") || !strings.Contains(got, "`flotilla node remove e`") {

@@ -2,6 +2,6 @@ apiVersion: v2
 name: flotilla
 description: Flotilla, a linearizable, horizontally scalable key-value store
 type: application
-version: 0.8.0
-appVersion: 0.8.0
+version: 0.9.0
+appVersion: 0.9.0
 kubeVersion: ">=1.27.0-0"

@@ -1,5 +1,5 @@
 replicas: 3              # nodes of the cluster
-image: flotilla:0.8.0
+image: flotilla:0.9.0
 storage: 10Gi            # volume of each node; cannot be changed after the installation
 storageClass: ""         # "": the default class
 resources: {}            # requests and limits of each node

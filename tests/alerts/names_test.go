@@ -17,7 +17,7 @@ import (
 )
 
 // releasedMetricsFile lists the metrics that tests/compat finds at a node with TLS.
-const releasedMetricsFile = "../compat/v0_7/metrics.txt"
+const releasedMetricsFile = "../compat/v0_8/metrics.txt"
 
 // rareMetrics are metrics that a node has only in a state that is hard to reach here.
 const rareMetrics = "flotilla_transactions_wait_seconds flotilla_tls_expiry_timestamp_seconds flotilla_archive_overdue_seconds " +

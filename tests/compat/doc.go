@@ -1,7 +1,7 @@
 // Package compat tests that everything that earlier releases offered still works, because users' programs, scripts and
 // dashboards rely on it. Features may be added, but not renamed or removed.
 //
-// The directory of the latest release, such as v0_7, holds lists of what that release offers. Each release offers everything
+// The directory of the latest release, such as v0_8, holds lists of what that release offers. Each release offers everything
 // that earlier ones did, so only the lists of the latest are kept:
 //
 //   - commands.txt: commands, numbers of arguments, and flags with type and default.

@@ -20,7 +20,7 @@ type Offers map[string]string
 // To record the lists of a release, run the tests in a checkout of its commit, with COMPAT_RECORD set to the name of
 // the new directory. Then delete the old directory and keep the new one.
 //
-//	COMPAT_RECORD=v0_8 go test ./tests/compat ./cmd/flotilla -run Compat
+//	COMPAT_RECORD=v0_9 go test ./tests/compat ./cmd/flotilla -run Compat
 func (o Offers) Compare(t *testing.T, folder, list string) {
 	t.Helper()
 	if release := os.Getenv("COMPAT_RECORD"); release != "" {

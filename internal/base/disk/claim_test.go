@@ -123,16 +123,16 @@ func TestPreparedIsDurable(t *testing.T) {
 func TestFormatOfANewerRelease(t *testing.T) {
 	const intact = " The data is intact: start "
 	for text, want := range map[string]string{
-		"flotilla teststore 9\n(0.9.0)\n":                        "(format 9, this version supports up to 8)." + intact + "release 0.9.0 or a later one",
-		"flotilla teststore 9 (1.0.0-rc.1+x) and more\n":         "release 1.0.0-rc.1+x or a later one",
-		"flotilla teststore 9\n":                                 intact + "the newer version again",
-		"flotilla teststore 9 ()":                                intact + "the newer version again",
-		"flotilla teststore 9 (0.9.0":                            intact + "the newer version again",
-		"flotilla teststore 9 (\x1b[31m0.9.0)\n":                 intact + "the newer version again",
-		"flotilla teststore 9 (rm -rf the data)\n":               intact + "the newer version again",
-		"flotilla teststore 9 (" + strings.Repeat("1", 99) + ")": intact + "the newer version again",
-		"flotilla teststore 99999999999999999999 (4.0.0)\n":      "release 4.0.0 or a later one",
-		"flotilla {format}\n":                                    intact + "the newer version again",
+		"flotilla teststore 10\n(0.10.0)\n":                       "(format 10, this version supports up to 9)." + intact + "release 0.10.0 or a later one",
+		"flotilla teststore 10 (1.0.0-rc.1+x) and more\n":         "release 1.0.0-rc.1+x or a later one",
+		"flotilla teststore 10\n":                                 intact + "the newer version again",
+		"flotilla teststore 10 ()":                                intact + "the newer version again",
+		"flotilla teststore 10 (0.10.0":                           intact + "the newer version again",
+		"flotilla teststore 10 (\x1b[31m0.10.0)\n":                intact + "the newer version again",
+		"flotilla teststore 10 (rm -rf the data)\n":               intact + "the newer version again",
+		"flotilla teststore 10 (" + strings.Repeat("1", 99) + ")": intact + "the newer version again",
+		"flotilla teststore 99999999999999999999 (4.0.0)\n":       "release 4.0.0 or a later one",
+		"flotilla {format}\n":                                     intact + "the newer version again",
 	} {
 		fs := vfs.NewMem()
 		if err := errors.Join(fs.MkdirAll("store", 0o755), WriteFile(fs, "store/FORMAT", []byte(text))); err != nil {

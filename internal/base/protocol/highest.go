@@ -2,4 +2,4 @@
 
 package protocol
 
-const highest = Level8
+const highest = Level9

@@ -88,6 +88,9 @@ const (
 	//   - relief of a hot group or node while other shards move
 	//   - the setting copy-min-rate
 	Level8 = 8
+	// Level9 brings
+	//   - transactions that change nothing if one of their operations fails
+	Level9 = 9
 )
 
 // ReverseScanRefusal is the message with which clients and nodes refuse a scan in descending order below Level6. Nodes
@@ -106,7 +109,7 @@ const (
 )
 
 // releases maps each level to the first release that supports it.
-var releases = map[uint32]string{Level1: "0.1.0", Level2: "0.2.0", Level3: "0.3.0", Level4: "0.4.0", Level5: "0.5.0", Level6: "0.6.0", Level7: "0.7.0", Level8: "0.8.0"}
+var releases = map[uint32]string{Level1: "0.1.0", Level2: "0.2.0", Level3: "0.3.0", Level4: "0.4.0", Level5: "0.5.0", Level6: "0.6.0", Level7: "0.7.0", Level8: "0.8.0", Level9: "0.9.0"}
 
 // Release returns the first release that supports a level, or "" if this build does not
 // know the level.

@@ -10,7 +10,7 @@ import (
 )
 
 // Number is the release that is built from this source.
-const Number = "0.8.0"
+const Number = "0.9.0"
 
 const module = "github.com/flotilla-kv/flotilla"
 
@@ -82,7 +82,7 @@ func pseudoCommit(version string) string {
 	return ""
 }
 
-// String is the build in one word, as nodes report it to each other: 0.8.0+5168846c, or 0.8.0 if
+// String is the build in one word, as nodes report it to each other: 0.9.0+5168846c, or 0.9.0 if
 // the commit is unknown.
 func (b Build) String() string {
 	if b.Commit == "" {

@@ -28,4 +28,5 @@ var Formats = []Format{
 	{"internal/base/protocol/highest.go highest", "Level6", "0.6.0"},
 	{"internal/base/protocol/highest.go highest", "Level7", "0.7.0"},
 	{"internal/base/protocol/highest.go highest", "Level8", "0.8.0"},
+	{"internal/base/protocol/highest.go highest", "Level9", "0.9.0"},
 }

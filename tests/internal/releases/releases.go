@@ -39,6 +39,7 @@ var All = []Release{
 	{Version: "0.5.0", Commit: "c5a0719689b5274c04c139f440fe427b66b52695", Level: 5},
 	{Version: "0.6.0", Commit: "0c635c18b7c25de3eb3348dd4cde1fdd9114eac8", Level: 6},
 	{Version: "0.7.0", Commit: "847bfaf68aef52df98f0ca82202d7e794e83e162", Level: 7},
+	{Version: "0.8.0", Commit: "81929e144deafb9fea6c94bc36e822552f64295a", Level: 8},
 }
 
 // buildMu prevents concurrent tests from building the same release twice.
