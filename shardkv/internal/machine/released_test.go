@@ -179,6 +179,31 @@ var releasedBytes = map[uint32]map[string]string{
 		"backlogs":      "414cbe8875ce571af2b4555ecc71389a",
 		"rare states":   "bf356ee1eab264d13579632fcc08fe00",
 	},
+	9: {
+		"writes":   "06721b0bda231d7c43e25ef11c11ade4",
+		"sessions": "5205ebf204c1bec7026ebe5308d89086",
+		"refusals": "d23002b7eb3446eab9730ecf1a335cd2",
+		"moves":    "31d04c49320cf64325eeb37b9762f07d",
+		"settled":  "01639d28c0e6c408b23b61c2487ffc39",
+		"clocks":   "f3d04283caf8b2b80d36333b7b00b7ec",
+		"txns":     "437eb2230eea3e9f5f9b56a5e5b3a2b6",
+		"pieces":   "134190f0ebaa2569cdb5930406b3a53c",
+		"strings":  "1bd938c732677af5e7b433c348a44e8f",
+
+		"values":        "74b658773183c2bc394b6139f00e75e9",
+		"programs":      "8e6b3f054e94de7afc6f3d58c9f596ca",
+		"steps":         "e98f713a7eb43f2f279273b107ce3343",
+		"closures":      "8492036267afc360b2e68c4608fc5a63",
+		"verifications": "923896316c57e9897c811d471a6412bf",
+		"recoveries":    "bc42d55a2ec6a42b5e6509caeef5bf83",
+		"frames":        "0555026de7b17c40cc115084b1b1d608",
+		"watermarks":    "01630dbd06adf4a7978ebbc83a964b29",
+		"large clears":  "db266407bfe24c76d7b4dc3f4fba9099",
+		"inserts":       "00456d9eec6d6e00caa707d450801584",
+		"large scans":   "69561ae309b799fb339663f7f1f53b15",
+		"backlogs":      "84f1e53fdade66cadea7c822174c6e8b",
+		"rare states":   "ec37ff0b16a5a0cd3381e23f70a23674",
+	},
 }
 
 // histories lists the sections of TestReleasedBytes. Each runs at all levels from its first one on.
