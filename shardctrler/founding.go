@@ -158,7 +158,7 @@ func (f foundingServer) MayFound(_ context.Context, r *flotillav1.MayFoundReques
 }
 
 // awaitAgreement waits until every reachable node without a cluster lets this node create one. The caller must withdraw the
-// candidacy in any case. The result level is the highest feature level that all known nodes support. If no other node
+// candidacy in any case. The result level is the highest feature level that all responding nodes support. If no other node
 // was found at all, the result silentAddrs lists the join addresses at which no node responded.
 func (c *Controller) awaitAgreement(ctx context.Context) (level uint32, silentAddrs []string, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, foundingTimeout, fmt.Errorf("no agreement within %s", foundingTimeout))
@@ -211,11 +211,13 @@ func (c *Controller) awaitAgreement(ctx context.Context) (level uint32, silentAd
 	}
 }
 
-// commonLevel returns the highest feature level that this node and all others support. A node that did not respond
-// may run the first release, so it counts as supporting only the lowest level.
+// commonLevel returns the highest feature level that this node and all responding nodes support. If a silent node turns
+// out to be older, its registration is refused. That is easier to mend than a cluster without its safeguards.
 func commonLevel(level uint32, others []foundingAnswer) uint32 {
 	for _, v := range others {
-		level = min(level, max(protocol.Lowest, v.highestLevel))
+		if v.err == nil {
+			level = min(level, max(protocol.Lowest, v.highestLevel))
+		}
 	}
 	return level
 }

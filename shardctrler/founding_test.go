@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
@@ -276,5 +277,25 @@ func TestInitOutlivesARival(t *testing.T) {
 		if err := <-done; err != nil || took > 3*time.Second {
 			t.Errorf("Init at node b returned after %v with the error %v, want success within 3 s", took, err)
 		}
+	})
+}
+
+// A node that gossip knows, but that does not answer, has no say in the cluster's level.
+func TestASilentNodeDoesNotLowerTheFirstLevel(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		f := newFakeCluster(t)
+		defer f.close()
+		f.meet = func(context.Context) ([]Peer, []string) { return []Peer{{Addr: "silent:7000"}}, nil }
+		a, silent := f.add("a", ""), f.addRelease("silent", "", protocol.Highest-2)
+		f.addRelease("b", "", protocol.Highest-1)
+		silent.crash()
+		mustInit(t, a, initRequest(16 /* shards */, 1 /* replicas */, 1 /* groups */))
+		if level := a.controller().options.Levels.Prepared(); level != protocol.Highest-1 {
+			t.Errorf("the cluster has the level %d, want that of node b", level)
+		}
+		silent.start()
+		waitFor(t, "the older node is refused", time.Minute, func() bool {
+			return strings.Contains(strings.Join(silent.controller().WaitingFor(), ""), "upgrade node silent")
+		})
 	})
 }

@@ -75,7 +75,8 @@ func (c *Controller) createCluster(ctx context.Context, r *flotillav1.InitReques
 	if err != nil {
 		return nil, err
 	}
-	c.logger.Info("cluster created", "cluster", id.ClusterID, "shards", command.Shards, "hash", command.Hash, "replicas", r.Replicas, "groups", r.Groups)
+	c.logger.Info("cluster created", "cluster", id.ClusterID, "shards", command.Shards, "hash", command.Hash, "replicas", r.Replicas, "groups", r.Groups,
+		"feature_level", command.Level)
 	var lasting []string
 	if r.AutoGroups && command.Level < protocol.Level4 {
 		lasting = append(lasting, "the number of groups is fixed, because a node has an earlier release")
@@ -84,7 +85,7 @@ func (c *Controller) createCluster(ctx context.Context, r *flotillav1.InitReques
 		lasting = append(lasting, "no node answered at the addresses to join ("+strings.Join(silentAddrs, ", ")+"): if they belong to a cluster, this is a second one")
 	}
 	if name != command.ClusterName {
-		lasting = append(lasting, "the cluster has no name, because a node has an earlier release or did not answer")
+		lasting = append(lasting, "the cluster has no name, because a node has an earlier release")
 	}
 	if ignored != "" {
 		lasting = append(lasting, ignored+": this is a separate cluster")
@@ -149,7 +150,7 @@ func checkFirstLevel(level, levelMin uint32) error {
 	if level >= levelMin {
 		return nil
 	}
-	return topology.Stalef("--hash slots needs release %s or later on all nodes, but a node has an earlier one or did not answer", protocol.Release(levelMin))
+	return topology.Stalef("--hash slots needs release %s or later on all nodes, but a node has an earlier one", protocol.Release(levelMin))
 }
 
 // NewClusterID returns a random UUID (version 4).

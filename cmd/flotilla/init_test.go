@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
@@ -28,6 +30,29 @@ func (f *initServer) Init(ctx context.Context, _ *flotillav1.InitRequest) (*flot
 	deadline, _ := ctx.Deadline()
 	f.timeout = time.Until(deadline)
 	return &flotillav1.InitResponse{ClusterId: "c"}, nil
+}
+
+// earlierCluster creates a cluster with feature level 7.
+type earlierCluster struct{ initServer }
+
+func (*earlierCluster) GetStatus(context.Context, *flotillav1.GetStatusRequest) (*flotillav1.ClusterStatus, error) {
+	return &flotillav1.ClusterStatus{ClusterId: "c", ConfigNum: 1, Level: protocol.Level7}, nil
+}
+
+func TestInitNamesALowerLevel(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
+		listener := loopback.Listen(t, loopback.AnyPort)
+		server := grpc.NewServer()
+		defer server.Stop()
+		flotillav1.RegisterClusterServer(server, new(earlierCluster))
+		go server.Serve(listener)
+		want := fmt.Sprintf("has feature level 7, although this release supports level %d", protocol.Highest)
+		for _, wait := range []string{"--wait=false", "--wait"} {
+			if code, _, stderr := runCommand(t, "init", wait, "--server", listener.Addr().String()); code != exitOK || !strings.Contains(stderr, want) {
+				t.Errorf("init %s exits with %d and prints %q, want success and %q", wait, code, stderr, want)
+			}
+		}
+	})
 }
 
 // TestInitHasTimeWithManyServers checks that the first server gets enough time even if --server names many nodes.
@@ -74,7 +99,7 @@ func TestInitWarnsOfNineReplicas(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		listener := loopback.Listen(t, loopback.AnyPort)
 		server := grpc.NewServer()
-		flotillav1.RegisterClusterServer(server, new(initServer))
+		flotillav1.RegisterClusterServer(server, new(earlierCluster))
 		go server.Serve(listener)
 		defer server.Stop()
 		for replicas, wantWarning := range map[string]bool{"7": false, "9": true} {
@@ -93,7 +118,7 @@ type namedServer struct {
 }
 
 func (f *namedServer) GetStatus(context.Context, *flotillav1.GetStatusRequest) (*flotillav1.ClusterStatus, error) {
-	return &flotillav1.ClusterStatus{ClusterId: "c", ClusterName: f.name, ConfigNum: 1}, nil
+	return &flotillav1.ClusterStatus{ClusterId: "c", ClusterName: f.name, ConfigNum: 1, Level: protocol.Highest}, nil
 }
 
 func TestInitChecksTheClusterName(t *testing.T) {

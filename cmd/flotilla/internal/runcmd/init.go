@@ -41,6 +41,9 @@ every node prints "flotilla: ready". To add nodes later, start them with
 --join. Only --shards and --hash are permanent: "flotilla settings" changes the
 rest.
 
+The cluster gets the highest feature level that all answering nodes support. A
+node with an earlier release that comes later is refused.
+
 The command fails and changes nothing if the cluster exists already.
 
 For scripts, use --wait and name all nodes in --server. The command then waits
@@ -89,7 +92,7 @@ It fails if that cluster has another name than --cluster-name.`,
 				g.Order.Cluster = cluster
 				fmt.Fprintf(c.OutOrStdout(), "cluster %s\n", cluster)
 				warnOfExistingCluster(ctx, c, g, sharding, request.ClusterName)
-				warnOfFullGroups(ctx, c, g, request.Replicas)
+				warnOfLowLevel(ctx, c, g, request.Replicas)
 				return nil
 			}
 			// The server first searches for other nodes, which takes seconds if some are down. Another server would
@@ -107,7 +110,7 @@ It fails if that cluster has another name than --cluster-name.`,
 				fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: %s\n", response.Warning)
 			}
 			warnOfMissingName(c, request.ClusterName, response.ClusterName)
-			warnOfFullGroups(c.Context(), c, g, request.Replicas)
+			warnOfLowLevel(c.Context(), c, g, request.Replicas)
 			return nil
 		},
 	}
@@ -143,12 +146,20 @@ func warnOfExistingCluster(ctx context.Context, c *cobra.Command, g *cli.Globals
 	warnOfMissingName(c, wantedName, s.ClusterName)
 }
 
-// warnOfFullGroups warns of nine replicas, unless the cluster is known to have the feature level that they need.
-func warnOfFullGroups(ctx context.Context, c *cobra.Command, g *cli.Globals, replicas uint32) {
-	if replicas < replicasMax {
+// warnOfLowLevel warns if the cluster's feature level is below this build's. The command checks that itself, because
+// the node that has created the cluster may be the one with the earlier release. It ignores a failed status request,
+// because init has succeeded.
+func warnOfLowLevel(ctx context.Context, c *cobra.Command, g *cli.Globals, replicas uint32) {
+	s, err := g.Cluster.Status(ctx, false /* shards */)
+	if err != nil {
 		return
 	}
-	if s, err := g.Cluster.Status(ctx, false /* shards */); err != nil || s.Level < protocol.Level8 {
+	level := max(protocol.Lowest, s.Level)
+	if level < protocol.Highest {
+		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: the cluster has feature level %d, although this release supports level %d: "+
+			"upgrade the nodes that have an earlier release, then run: flotilla upgrade finish\n", level, protocol.Highest)
+	}
+	if level < protocol.Level8 && replicas == replicasMax {
 		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: %s\n", fullGroupsWarning)
 	}
 }
