@@ -210,6 +210,20 @@ func TestNewNodesFollowOnlyAFounder(t *testing.T) {
 	}
 }
 
+// The founder knows the first node only from the list of the second, and creates its cluster before gossip has spread.
+func TestAFounderMeetsAllNewNodes(t *testing.T) {
+	inStrictWorld(t, func(t *testing.T, w strictWorld) {
+		first := w.start(1, Meta{})
+		w.start(2, Meta{}, 1)
+		time.Sleep(time.Minute)
+		founder := w.start(3, Meta{}, 2)
+		founder.Meet(t.Context())
+		w.register(founder, "red", 1)
+		time.Sleep(time.Minute)
+		wantClusters(t, first, "- red")
+	})
+}
+
 // The seeds of a node are out of reach, and a new node of another cluster has its address as a seed.
 func TestAFounderDoesNotReplaceSilentSeeds(t *testing.T) {
 	inStrictWorld(t, func(t *testing.T, w strictWorld) {
@@ -256,40 +270,50 @@ func TestAMemberStaysVisibleUntilTheNextSurvey(t *testing.T) {
 func TestANameWithoutSeeds(t *testing.T) {
 	for name, want := range map[string]string{"x": "red", "y": "", "": ""} {
 		inStrictWorld(t, func(t *testing.T, w strictWorld) {
-			named, open := w.start(1, Meta{ClusterName: "x"}), w.start(2, Meta{})
+			named, bare := w.start(1, Meta{ClusterName: "x"}), w.start(2, Meta{})
 			w.start(3, Meta{ClusterID: "red", Node: 1, ClusterName: name}, 1, 2)
 			time.Sleep(time.Minute)
 			if got := strings.Trim(clustersKnownTo(named), "- "); got != want {
 				t.Errorf("contacted by a cluster with the name %q, the node knows members of %q, want %q", name, got, want)
 			}
-			if !strings.Contains(clustersKnownTo(open), "red") {
-				t.Error("a node without settings does not accept the cluster that contacts it")
+			if strings.Contains(clustersKnownTo(bare), "red") || !strings.Contains(bare.Choice().Obstacle, "has no --join") {
+				t.Errorf("a node without settings knows members of %q and has the choice %+v, want it to wait", clustersKnownTo(bare), bare.Choice())
 			}
 		})
 	}
 }
 
-// A node without settings meets two clusters, and joins one. The other's member has the same node id and a later boot.
+// A node that is not strict meets two clusters, and joins one. The other's member has the same node id and a later boot.
 func TestAStrangerThatCannotBeDropped(t *testing.T) {
 	inStrictWorld(t, func(t *testing.T, w strictWorld) {
-		var reported atomic.Uint64
 		open := start(t, "open", func(o *Options) {
 			w.options(1, Meta{})(o)
-			o.OnHighWater = reported.Store
+			o.Strict = false
 		})
-		red := w.start(2, Meta{ClusterID: "red", Node: 1}, 1)
+		w.start(2, Meta{ClusterID: "red", Node: 1}, 1)
 		wait.For(t, "the node meets red", func() bool { return clustersKnownTo(open) == "red" })
 		blue := w.start(3, Meta{ClusterID: "blue", Node: 1}, 1)
 		wait.For(t, "the node meets both", func() bool { return clustersKnownTo(open) == "red blue" })
 		wait.For(t, "blue knows the node", func() bool { return clustersKnownTo(blue) == "-" })
 		w.register(open, "red", 2)
 		wantClusters(t, open, "red")
+	})
+}
 
-		blue.SetHighWater(1000)
-		wait.For(t, "blue's revision arrives", func() bool { return reported.Load() == 1000 })
-		blue.Stop()
-		red.SetHighWater(5)
-		wait.For(t, "red's lower revision is still reported", func() bool { return reported.Load() == 5 })
+// A message with a revision may come from another cluster, whose revisions are higher for ever.
+func TestAForeignRevisionHidesNoLowerOne(t *testing.T) {
+	inStrictWorld(t, func(t *testing.T, w strictWorld) {
+		var reported atomic.Uint64
+		g := start(t, "red", func(o *Options) {
+			w.options(1, Meta{ClusterID: "red", Node: 1})(o)
+			o.OnHighWater = reported.Store
+		})
+		for _, revision := range []uint64{1000, 5} {
+			(&delegate{gossip: g}).NotifyMsg(encodeHighWater(revision))
+			if got := reported.Load(); got != revision {
+				t.Errorf("the revision %d was reported, want %d", got, revision)
+			}
+		}
 	})
 }
 

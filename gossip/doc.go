@@ -24,6 +24,7 @@
 //   - If its seeds lead to no cluster, it accepts that of a member which it knew without a cluster, and which has
 //     become node 1. That member has created the cluster. At least one seed must answer, or be this node.
 //   - A node with a cluster name but no seeds accepts the clusters of that name, and such a new cluster.
+//   - A node with neither accepts only such a new cluster.
 //   - A node with a cluster id takes over the list of another node only if it has a member of that cluster. New nodes
 //     become members by announcing themselves.
 //   - A node passes on only the revisions that were given to [Gossip.SetHighWater].

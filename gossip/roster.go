@@ -61,11 +61,8 @@ func newRoster(o Options) *roster {
 	return &roster{own: o.Meta, isStrict: o.Strict, hasSeeds: len(o.Join) > 0, members: make(map[string]*rosterEntry), strangers: make(map[string]stranger)}
 }
 
-// isChoosing reports whether this node has no cluster, and has settings that say which one it may join.
-func (r *roster) isChoosing() bool {
-	hasSettings := r.hasSeeds || r.own.ClusterName != ""
-	return r.isStrict && r.own.ClusterID == "" && hasSettings
-}
+// isChoosing reports whether this node has no cluster, and joins only the one that its settings lead to.
+func (r *roster) isChoosing() bool { return r.isStrict && r.own.ClusterID == "" }
 
 // accepts reports whether this node gossips with a peer.
 func (r *roster) accepts(peer Meta) bool {
@@ -74,10 +71,15 @@ func (r *roster) accepts(peer Meta) bool {
 		return r.own.ClusterID == "" || peer.ClusterID == "" || peer.ClusterID == r.own.ClusterID
 	case peer.ClusterID == "":
 		return !clustername.Differ(r.own.ClusterName, peer.ClusterName)
-	case !r.hasSeeds && peer.ClusterName == r.own.ClusterName:
+	case !r.hasSeeds && r.isNamesake(peer):
 		return true
 	}
 	return peer.ClusterID == r.choice.clusterID()
+}
+
+// isNamesake reports whether a peer has the name that this node's cluster must have.
+func (r *roster) isNamesake(peer Meta) bool {
+	return peer.ClusterName != "" && peer.ClusterName == r.own.ClusterName
 }
 
 // acceptsList reports whether this node takes over the members that another node knows. One stranger among them does not
@@ -202,17 +204,20 @@ func (r *roster) currentChoice(now time.Time) Choice {
 	if len(ignored) == 0 {
 		return choice
 	}
-	isNamesake := func(l Lead) bool { return l.ClusterName != "" && l.ClusterName == r.own.ClusterName }
-	if i := slices.IndexFunc(ignored, isNamesake); i >= 0 && len(choice.Leads) == 0 {
-		// This is probably a member that has lost its disk, so init must not create a second cluster of that name.
-		choice.Obstacle = fmt.Sprintf("%s has contacted this node, but --join does not lead there: add that address, and restart this node", ignored[i])
-		return choice
+	namesake := slices.IndexFunc(ignored, func(l Lead) bool { return r.isNamesake(l.Meta) })
+	hasLead, hasSettings := len(choice.Leads) > 0, r.hasSeeds || r.own.ClusterName != ""
+	// In the first two cases this is probably a member that has lost its disk, so init must not create a second cluster.
+	switch {
+	case !hasLead && namesake >= 0:
+		choice.Obstacle = fmt.Sprintf("%s has contacted this node, but --join does not lead there: add that address, and restart this node", ignored[namesake])
+	case !hasLead && !hasSettings:
+		choice.Obstacle = fmt.Sprintf("%s has contacted this node, which has no --join: restart it with that address in --join, "+
+			"or, for a separate cluster, with a new --cluster-name", ignored[0])
+	case r.hasSeeds:
+		choice.Ignored = fmt.Sprintf("this node was contacted by %s, but does not join, because --join does not lead there", listLeads(ignored))
+	case hasSettings:
+		choice.Ignored = fmt.Sprintf("this node was contacted by %s, but does not join, because --cluster-name is %q", listLeads(ignored), r.own.ClusterName)
 	}
-	reason := "--join does not lead there"
-	if !r.hasSeeds {
-		reason = fmt.Sprintf("--cluster-name is %q", r.own.ClusterName)
-	}
-	choice.Ignored = fmt.Sprintf("this node was contacted by %s, but does not join, because %s", listLeads(ignored), reason)
 	return choice
 }
 

@@ -17,7 +17,7 @@ const (
 	surveyGraceIfSilent = 250 * time.Millisecond
 )
 
-// Choice returns where the settings of this node lead. It is empty if the node has a cluster, or joins any.
+// Choice returns where the settings of this node lead. It is empty if the node has a cluster, or is not strict.
 func (g *Gossip) Choice() Choice {
 	g.mu.Lock()
 	defer g.mu.Unlock()

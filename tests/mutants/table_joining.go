@@ -10,6 +10,12 @@ func joiningMutants() []*mutant {
 			killers: by("./tests/virtual", "TestNewNodesAtTheAddressOfAnOldSeed"),
 		},
 		{
+			name:    "joins-any-cluster-without-settings",
+			breaks:  "a new node without --join and --cluster-name joins no cluster that exists already",
+			changes: in("gossip/roster.go", "case !r.hasSeeds && r.isNamesake(peer):", "case !r.hasSeeds:"),
+			killers: by("./tests/virtual", "TestANodeWithoutSettingsAtTheAddressOfAnOldSeed"),
+		},
+		{
 			name:    "joins-the-quicker-of-two-clusters",
 			breaks:  "a new node waits if its --join addresses lead to two clusters",
 			changes: in("gossip/survey.go", "grace := surveyGrace\n", "grace := time.Duration(0)\n"),

@@ -125,6 +125,23 @@ func TestNewNodesAtTheAddressOfAnOldSeed(t *testing.T) {
 	})
 }
 
+// A named cluster has the address of node 1 in --join, and a node without settings starts there.
+func TestANodeWithoutSettingsAtTheAddressOfAnOldSeed(t *testing.T) {
+	inNeighbourhood(t, 3, func(t *testing.T, h *neighbourhood) {
+		h.start(0, "prod", 1)
+		old := h.create(0, "")
+		h.start(1, "")
+		time.Sleep(seedRounds)
+		h.wantWaiting(1, old.ClusterId, "has contacted this node", "--join")
+		if _, err := h.tryInit(1, ""); err == nil || !strings.Contains(err.Error(), old.ClusterId) {
+			t.Errorf("init returned %v, want a refusal that names the old cluster", err)
+		}
+
+		h.start(2, "", 1)
+		h.wantMember(1, h.create(2, "").ClusterId)
+	})
+}
+
 // Node 4 never starts.
 func TestJoinAddressesOfTwoClusters(t *testing.T) {
 	inNeighbourhood(t, 5, func(t *testing.T, h *neighbourhood) {

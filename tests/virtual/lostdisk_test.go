@@ -221,10 +221,11 @@ func TestANodeWithAnEmptyDiskIsTakenIn(t *testing.T) {
 	})
 }
 
-// A first node often has no --join, and then knows its cluster only as long as the others reach it.
+// A node with a cluster name but no --join knows its cluster only as long as the others reach it.
 func TestANodeThatWaitsForItsNameFoundsNoCluster(t *testing.T) {
 	withLostDisks(t, threeNames(), func(d *lostDisks) {
-		d.Adjust = func(_ int, o *node.Options) { o.Join = nil }
+		d.SetSetting("cluster-name", "prod")
+		d.Adjust = func(_ int, o *node.Options) { o.Join, o.ClusterName = nil, "prod" }
 		d.loseDisk(0)
 		d.waitUntilSaying(0, "belongs to node 1")
 		d.Isolate(0)

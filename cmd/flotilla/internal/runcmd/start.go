@@ -36,7 +36,9 @@ starts do not need --join.
 
 A new node joins only the cluster that its --join addresses lead to, and waits
 if they lead to several. With --cluster-name, it joins no cluster that has
-another name. With neither flag, it joins any cluster that contacts it.
+another name. With neither flag, it joins only a cluster that init creates on a
+new node that it has met. So give the first node --join too: otherwise it cannot
+return with an empty disk.
 
 Configuration file: --config names a file that sets flags, one in a line, as in
 "listen = 10.0.0.1:7000". Flags of the command line win over the file, and the
