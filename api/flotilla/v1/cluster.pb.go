@@ -348,9 +348,12 @@ type RegisterRequest struct {
 	Protocol       uint32 `protobuf:"varint,11,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	OldestProtocol uint32 `protobuf:"varint,12,opt,name=oldest_protocol,json=oldestProtocol,proto3" json:"oldest_protocol,omitempty"`
 	// A new node is refused if it has a cluster_name, and the cluster has another.
-	ClusterName   string `protobuf:"bytes,13,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ClusterName string `protobuf:"bytes,13,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
+	// certificate_names has the common names of the certificates that the node uses, or is about to use. It is empty
+	// without TLS, and is ignored below feature level 9.
+	CertificateNames [][]byte `protobuf:"bytes,14,rep,name=certificate_names,json=certificateNames,proto3" json:"certificate_names,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *RegisterRequest) Reset() {
@@ -472,6 +475,13 @@ func (x *RegisterRequest) GetClusterName() string {
 		return x.ClusterName
 	}
 	return ""
+}
+
+func (x *RegisterRequest) GetCertificateNames() [][]byte {
+	if x != nil {
+		return x.CertificateNames
+	}
+	return nil
 }
 
 type RegisterResponse struct {
@@ -984,8 +994,12 @@ type Users struct {
 	// revision is the revision of the map that last changed the users.
 	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	// enforced is true if every certificate must belong to a node or a user.
-	Enforced      bool    `protobuf:"varint,2,opt,name=enforced,proto3" json:"enforced,omitempty"`
-	Users         []*User `protobuf:"bytes,3,rep,name=users,proto3" json:"users,omitempty"`
+	Enforced bool    `protobuf:"varint,2,opt,name=enforced,proto3" json:"enforced,omitempty"`
+	Users    []*User `protobuf:"bytes,3,rep,name=users,proto3" json:"users,omitempty"`
+	// node_certificates and former_users are only set in the maps for nodes, from feature level 9 on.
+	NodeCertificates []*NodeCertificate `protobuf:"bytes,4,rep,name=node_certificates,json=nodeCertificates,proto3" json:"node_certificates,omitempty"`
+	// former_users has digests of the names of deleted users.
+	FormerUsers   []uint64 `protobuf:"fixed64,5,rep,packed,name=former_users,json=formerUsers,proto3" json:"former_users,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1041,6 +1055,73 @@ func (x *Users) GetUsers() []*User {
 	return nil
 }
 
+func (x *Users) GetNodeCertificates() []*NodeCertificate {
+	if x != nil {
+		return x.NodeCertificates
+	}
+	return nil
+}
+
+func (x *Users) GetFormerUsers() []uint64 {
+	if x != nil {
+		return x.FormerUsers
+	}
+	return nil
+}
+
+// NodeCertificate says that a node uses a certificate with this common name.
+type NodeCertificate struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	NodeId        uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Name          []byte                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeCertificate) Reset() {
+	*x = NodeCertificate{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeCertificate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeCertificate) ProtoMessage() {}
+
+func (x *NodeCertificate) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeCertificate.ProtoReflect.Descriptor instead.
+func (*NodeCertificate) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *NodeCertificate) GetNodeId() uint64 {
+	if x != nil {
+		return x.NodeId
+	}
+	return 0
+}
+
+func (x *NodeCertificate) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
 type User struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -1055,7 +1136,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[11]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1067,7 +1148,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[11]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1080,7 +1161,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *User) GetName() string {
@@ -1114,7 +1195,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[12]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1126,7 +1207,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[12]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1139,7 +1220,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Assignment) GetGroup() uint64 {
@@ -1168,7 +1249,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[13]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1180,7 +1261,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[13]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1193,7 +1274,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Group) GetId() uint64 {
@@ -1237,7 +1318,7 @@ type GroupMember struct {
 
 func (x *GroupMember) Reset() {
 	*x = GroupMember{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[14]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1249,7 +1330,7 @@ func (x *GroupMember) String() string {
 func (*GroupMember) ProtoMessage() {}
 
 func (x *GroupMember) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[14]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1262,7 +1343,7 @@ func (x *GroupMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupMember.ProtoReflect.Descriptor instead.
 func (*GroupMember) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GroupMember) GetReplicaId() uint64 {
@@ -1311,7 +1392,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[15]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1323,7 +1404,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[15]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1336,7 +1417,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Node) GetId() uint64 {
@@ -1419,7 +1500,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[16]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1431,7 +1512,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[16]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1444,7 +1525,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *GetStatusRequest) GetShards() bool {
@@ -1522,7 +1603,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[17]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1534,7 +1615,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[17]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1547,7 +1628,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ClusterStatus) GetClusterId() string {
@@ -1733,7 +1814,7 @@ type TxnWait struct {
 
 func (x *TxnWait) Reset() {
 	*x = TxnWait{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[18]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1745,7 +1826,7 @@ func (x *TxnWait) String() string {
 func (*TxnWait) ProtoMessage() {}
 
 func (x *TxnWait) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[18]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1758,7 +1839,7 @@ func (x *TxnWait) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnWait.ProtoReflect.Descriptor instead.
 func (*TxnWait) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TxnWait) GetGroup() uint64 {
@@ -1844,7 +1925,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[19]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1856,7 +1937,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[19]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1869,7 +1950,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *NodeStatus) GetNode() *Node {
@@ -2034,7 +2115,7 @@ type GroupStatus struct {
 
 func (x *GroupStatus) Reset() {
 	*x = GroupStatus{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[20]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2046,7 +2127,7 @@ func (x *GroupStatus) String() string {
 func (*GroupStatus) ProtoMessage() {}
 
 func (x *GroupStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[20]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2059,7 +2140,7 @@ func (x *GroupStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupStatus.ProtoReflect.Descriptor instead.
 func (*GroupStatus) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GroupStatus) GetId() uint64 {
@@ -2171,7 +2252,7 @@ type GroupSize struct {
 
 func (x *GroupSize) Reset() {
 	*x = GroupSize{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[21]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2183,7 +2264,7 @@ func (x *GroupSize) String() string {
 func (*GroupSize) ProtoMessage() {}
 
 func (x *GroupSize) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[21]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2196,7 +2277,7 @@ func (x *GroupSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupSize.ProtoReflect.Descriptor instead.
 func (*GroupSize) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GroupSize) GetBytes() uint64 {
@@ -2248,7 +2329,7 @@ type EtcdSize struct {
 
 func (x *EtcdSize) Reset() {
 	*x = EtcdSize{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[22]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2260,7 +2341,7 @@ func (x *EtcdSize) String() string {
 func (*EtcdSize) ProtoMessage() {}
 
 func (x *EtcdSize) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[22]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2273,7 +2354,7 @@ func (x *EtcdSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EtcdSize.ProtoReflect.Descriptor instead.
 func (*EtcdSize) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *EtcdSize) GetName() string {
@@ -2314,7 +2395,7 @@ type ShardSize struct {
 
 func (x *ShardSize) Reset() {
 	*x = ShardSize{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[23]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2326,7 +2407,7 @@ func (x *ShardSize) String() string {
 func (*ShardSize) ProtoMessage() {}
 
 func (x *ShardSize) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[23]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2339,7 +2420,7 @@ func (x *ShardSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardSize.ProtoReflect.Descriptor instead.
 func (*ShardSize) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ShardSize) GetShard() uint64 {
@@ -2375,7 +2456,7 @@ type ReplicaStatus struct {
 
 func (x *ReplicaStatus) Reset() {
 	*x = ReplicaStatus{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[24]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2387,7 +2468,7 @@ func (x *ReplicaStatus) String() string {
 func (*ReplicaStatus) ProtoMessage() {}
 
 func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[24]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2400,7 +2481,7 @@ func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStatus.ProtoReflect.Descriptor instead.
 func (*ReplicaStatus) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ReplicaStatus) GetReplicaId() uint64 {
@@ -2468,7 +2549,7 @@ type ShardStatus struct {
 
 func (x *ShardStatus) Reset() {
 	*x = ShardStatus{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[25]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2480,7 +2561,7 @@ func (x *ShardStatus) String() string {
 func (*ShardStatus) ProtoMessage() {}
 
 func (x *ShardStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[25]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2493,7 +2574,7 @@ func (x *ShardStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStatus.ProtoReflect.Descriptor instead.
 func (*ShardStatus) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ShardStatus) GetShard() uint64 {
@@ -2574,7 +2655,7 @@ type GetNodeReportRequest struct {
 
 func (x *GetNodeReportRequest) Reset() {
 	*x = GetNodeReportRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[26]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2586,7 +2667,7 @@ func (x *GetNodeReportRequest) String() string {
 func (*GetNodeReportRequest) ProtoMessage() {}
 
 func (x *GetNodeReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[26]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2599,7 +2680,7 @@ func (x *GetNodeReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeReportRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeReportRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GetNodeReportRequest) GetShards() bool {
@@ -2763,7 +2844,7 @@ type NodeReport struct {
 
 func (x *NodeReport) Reset() {
 	*x = NodeReport{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[27]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2775,7 +2856,7 @@ func (x *NodeReport) String() string {
 func (*NodeReport) ProtoMessage() {}
 
 func (x *NodeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[27]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2788,7 +2869,7 @@ func (x *NodeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReport.ProtoReflect.Descriptor instead.
 func (*NodeReport) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *NodeReport) GetNodeId() uint64 {
@@ -3151,7 +3232,7 @@ type NodeFailure struct {
 
 func (x *NodeFailure) Reset() {
 	*x = NodeFailure{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[28]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3163,7 +3244,7 @@ func (x *NodeFailure) String() string {
 func (*NodeFailure) ProtoMessage() {}
 
 func (x *NodeFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[28]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3176,7 +3257,7 @@ func (x *NodeFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeFailure.ProtoReflect.Descriptor instead.
 func (*NodeFailure) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *NodeFailure) GetNumber() uint64 {
@@ -3217,7 +3298,7 @@ type KeyCounts struct {
 
 func (x *KeyCounts) Reset() {
 	*x = KeyCounts{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[29]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3229,7 +3310,7 @@ func (x *KeyCounts) String() string {
 func (*KeyCounts) ProtoMessage() {}
 
 func (x *KeyCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[29]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3242,7 +3323,7 @@ func (x *KeyCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyCounts.ProtoReflect.Descriptor instead.
 func (*KeyCounts) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *KeyCounts) GetGroups() []*GroupKeys {
@@ -3266,7 +3347,7 @@ type GroupKeys struct {
 
 func (x *GroupKeys) Reset() {
 	*x = GroupKeys{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[30]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3278,7 +3359,7 @@ func (x *GroupKeys) String() string {
 func (*GroupKeys) ProtoMessage() {}
 
 func (x *GroupKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[30]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3291,7 +3372,7 @@ func (x *GroupKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupKeys.ProtoReflect.Descriptor instead.
 func (*GroupKeys) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GroupKeys) GetGroup() uint64 {
@@ -3334,7 +3415,7 @@ type SnapshotProgress struct {
 
 func (x *SnapshotProgress) Reset() {
 	*x = SnapshotProgress{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[31]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3346,7 +3427,7 @@ func (x *SnapshotProgress) String() string {
 func (*SnapshotProgress) ProtoMessage() {}
 
 func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[31]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3359,7 +3440,7 @@ func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotProgress.ProtoReflect.Descriptor instead.
 func (*SnapshotProgress) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SnapshotProgress) GetGroup() uint64 {
@@ -3410,7 +3491,7 @@ type Absence struct {
 
 func (x *Absence) Reset() {
 	*x = Absence{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[32]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3422,7 +3503,7 @@ func (x *Absence) String() string {
 func (*Absence) ProtoMessage() {}
 
 func (x *Absence) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[32]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3435,7 +3516,7 @@ func (x *Absence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Absence.ProtoReflect.Descriptor instead.
 func (*Absence) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Absence) GetNodeId() uint64 {
@@ -3477,7 +3558,7 @@ type Requests struct {
 
 func (x *Requests) Reset() {
 	*x = Requests{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[33]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3489,7 +3570,7 @@ func (x *Requests) String() string {
 func (*Requests) ProtoMessage() {}
 
 func (x *Requests) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[33]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3502,7 +3583,7 @@ func (x *Requests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requests.ProtoReflect.Descriptor instead.
 func (*Requests) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Requests) GetEndMs() int64 {
@@ -3586,7 +3667,7 @@ type SlowRequest struct {
 
 func (x *SlowRequest) Reset() {
 	*x = SlowRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[34]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3598,7 +3679,7 @@ func (x *SlowRequest) String() string {
 func (*SlowRequest) ProtoMessage() {}
 
 func (x *SlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[34]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3611,7 +3692,7 @@ func (x *SlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowRequest.ProtoReflect.Descriptor instead.
 func (*SlowRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{34}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SlowRequest) GetNodeId() uint64 {
@@ -3740,7 +3821,7 @@ type GroupLoad struct {
 
 func (x *GroupLoad) Reset() {
 	*x = GroupLoad{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[35]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3752,7 +3833,7 @@ func (x *GroupLoad) String() string {
 func (*GroupLoad) ProtoMessage() {}
 
 func (x *GroupLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[35]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3765,7 +3846,7 @@ func (x *GroupLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLoad.ProtoReflect.Descriptor instead.
 func (*GroupLoad) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{35}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GroupLoad) GetGroup() uint64 {
@@ -3811,7 +3892,7 @@ type ShardLoad struct {
 
 func (x *ShardLoad) Reset() {
 	*x = ShardLoad{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[36]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3823,7 +3904,7 @@ func (x *ShardLoad) String() string {
 func (*ShardLoad) ProtoMessage() {}
 
 func (x *ShardLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[36]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3836,7 +3917,7 @@ func (x *ShardLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoad.ProtoReflect.Descriptor instead.
 func (*ShardLoad) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{36}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ShardLoad) GetShard() uint64 {
@@ -3905,7 +3986,7 @@ type HotKey struct {
 
 func (x *HotKey) Reset() {
 	*x = HotKey{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[37]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3917,7 +3998,7 @@ func (x *HotKey) String() string {
 func (*HotKey) ProtoMessage() {}
 
 func (x *HotKey) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[37]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3930,7 +4011,7 @@ func (x *HotKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKey.ProtoReflect.Descriptor instead.
 func (*HotKey) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{37}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *HotKey) GetKey() []byte {
@@ -3970,7 +4051,7 @@ type GetConfigRequest struct {
 
 func (x *GetConfigRequest) Reset() {
 	*x = GetConfigRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[38]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3982,7 +4063,7 @@ func (x *GetConfigRequest) String() string {
 func (*GetConfigRequest) ProtoMessage() {}
 
 func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[38]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3995,7 +4076,7 @@ func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetConfigRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{38}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *GetConfigRequest) GetNum() uint64 {
@@ -4021,7 +4102,7 @@ type Config struct {
 
 func (x *Config) Reset() {
 	*x = Config{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[39]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4033,7 +4114,7 @@ func (x *Config) String() string {
 func (*Config) ProtoMessage() {}
 
 func (x *Config) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[39]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4046,7 +4127,7 @@ func (x *Config) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Config.ProtoReflect.Descriptor instead.
 func (*Config) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{39}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Config) GetNum() uint64 {
@@ -4102,7 +4183,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[40]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4114,7 +4195,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[40]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4127,7 +4208,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{40}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListEventsRequest) GetAfter() uint64 {
@@ -4153,7 +4234,7 @@ type ListEventsResponse struct {
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[41]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4165,7 +4246,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[41]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4178,7 +4259,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{41}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListEventsResponse) GetEvents() []*Event {
@@ -4217,7 +4298,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4229,7 +4310,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4242,7 +4323,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{42}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Event) GetId() uint64 {
@@ -4358,7 +4439,7 @@ type ClearedRange struct {
 
 func (x *ClearedRange) Reset() {
 	*x = ClearedRange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4370,7 +4451,7 @@ func (x *ClearedRange) String() string {
 func (*ClearedRange) ProtoMessage() {}
 
 func (x *ClearedRange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4383,7 +4464,7 @@ func (x *ClearedRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClearedRange.ProtoReflect.Descriptor instead.
 func (*ClearedRange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{43}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ClearedRange) GetKind() string {
@@ -4451,7 +4532,7 @@ type RecordClearsRequest struct {
 
 func (x *RecordClearsRequest) Reset() {
 	*x = RecordClearsRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4463,7 +4544,7 @@ func (x *RecordClearsRequest) String() string {
 func (*RecordClearsRequest) ProtoMessage() {}
 
 func (x *RecordClearsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4476,7 +4557,7 @@ func (x *RecordClearsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordClearsRequest.ProtoReflect.Descriptor instead.
 func (*RecordClearsRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{44}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RecordClearsRequest) GetClears() []*ClearRecord {
@@ -4494,7 +4575,7 @@ type RecordClearsResponse struct {
 
 func (x *RecordClearsResponse) Reset() {
 	*x = RecordClearsResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4506,7 +4587,7 @@ func (x *RecordClearsResponse) String() string {
 func (*RecordClearsResponse) ProtoMessage() {}
 
 func (x *RecordClearsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4519,7 +4600,7 @@ func (x *RecordClearsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordClearsResponse.ProtoReflect.Descriptor instead.
 func (*RecordClearsResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{45}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{46}
 }
 
 // ClearRecord is a node's record of a clear, or of several of one range. Times are in Unix milliseconds.
@@ -4540,7 +4621,7 @@ type ClearRecord struct {
 
 func (x *ClearRecord) Reset() {
 	*x = ClearRecord{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4552,7 +4633,7 @@ func (x *ClearRecord) String() string {
 func (*ClearRecord) ProtoMessage() {}
 
 func (x *ClearRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4565,7 +4646,7 @@ func (x *ClearRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClearRecord.ProtoReflect.Descriptor instead.
 func (*ClearRecord) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{46}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ClearRecord) GetUser() string {
@@ -4633,7 +4714,7 @@ type ExecuteRequest struct {
 
 func (x *ExecuteRequest) Reset() {
 	*x = ExecuteRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4645,7 +4726,7 @@ func (x *ExecuteRequest) String() string {
 func (*ExecuteRequest) ProtoMessage() {}
 
 func (x *ExecuteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4658,7 +4739,7 @@ func (x *ExecuteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteRequest.ProtoReflect.Descriptor instead.
 func (*ExecuteRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{47}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ExecuteRequest) GetClusterId() string {
@@ -4810,7 +4891,7 @@ type Settle struct {
 
 func (x *Settle) Reset() {
 	*x = Settle{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4822,7 +4903,7 @@ func (x *Settle) String() string {
 func (*Settle) ProtoMessage() {}
 
 func (x *Settle) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4835,7 +4916,7 @@ func (x *Settle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settle.ProtoReflect.Descriptor instead.
 func (*Settle) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{48}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Settle) GetGroups() []uint64 {
@@ -4888,7 +4969,7 @@ type Recover struct {
 
 func (x *Recover) Reset() {
 	*x = Recover{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4900,7 +4981,7 @@ func (x *Recover) String() string {
 func (*Recover) ProtoMessage() {}
 
 func (x *Recover) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4913,7 +4994,7 @@ func (x *Recover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recover.ProtoReflect.Descriptor instead.
 func (*Recover) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{49}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Recover) GetReplica() uint64 {
@@ -4957,7 +5038,7 @@ type ImportShard struct {
 
 func (x *ImportShard) Reset() {
 	*x = ImportShard{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4969,7 +5050,7 @@ func (x *ImportShard) String() string {
 func (*ImportShard) ProtoMessage() {}
 
 func (x *ImportShard) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4982,7 +5063,7 @@ func (x *ImportShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportShard.ProtoReflect.Descriptor instead.
 func (*ImportShard) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{50}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ImportShard) GetShard() uint64 {
@@ -5050,7 +5131,7 @@ type MoveReport struct {
 
 func (x *MoveReport) Reset() {
 	*x = MoveReport{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5062,7 +5143,7 @@ func (x *MoveReport) String() string {
 func (*MoveReport) ProtoMessage() {}
 
 func (x *MoveReport) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5075,7 +5156,7 @@ func (x *MoveReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReport.ProtoReflect.Descriptor instead.
 func (*MoveReport) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{51}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *MoveReport) GetId() uint64 {
@@ -5164,7 +5245,7 @@ type TransferLeader struct {
 
 func (x *TransferLeader) Reset() {
 	*x = TransferLeader{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5176,7 +5257,7 @@ func (x *TransferLeader) String() string {
 func (*TransferLeader) ProtoMessage() {}
 
 func (x *TransferLeader) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5189,7 +5270,7 @@ func (x *TransferLeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeader.ProtoReflect.Descriptor instead.
 func (*TransferLeader) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{52}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *TransferLeader) GetToNode() uint64 {
@@ -5209,7 +5290,7 @@ type ChangeMembership struct {
 
 func (x *ChangeMembership) Reset() {
 	*x = ChangeMembership{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5221,7 +5302,7 @@ func (x *ChangeMembership) String() string {
 func (*ChangeMembership) ProtoMessage() {}
 
 func (x *ChangeMembership) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5234,7 +5315,7 @@ func (x *ChangeMembership) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembership.ProtoReflect.Descriptor instead.
 func (*ChangeMembership) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{53}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ChangeMembership) GetMembers() []*GroupMember {
@@ -5256,7 +5337,7 @@ type Birth struct {
 
 func (x *Birth) Reset() {
 	*x = Birth{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5268,7 +5349,7 @@ func (x *Birth) String() string {
 func (*Birth) ProtoMessage() {}
 
 func (x *Birth) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5281,7 +5362,7 @@ func (x *Birth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Birth.ProtoReflect.Descriptor instead.
 func (*Birth) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{54}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Birth) GetShards() []uint64 {
@@ -5316,7 +5397,7 @@ type ExecuteResponse struct {
 
 func (x *ExecuteResponse) Reset() {
 	*x = ExecuteResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5328,7 +5409,7 @@ func (x *ExecuteResponse) String() string {
 func (*ExecuteResponse) ProtoMessage() {}
 
 func (x *ExecuteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5341,7 +5422,7 @@ func (x *ExecuteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteResponse.ProtoReflect.Descriptor instead.
 func (*ExecuteResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{55}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ExecuteResponse) GetAccepted() bool {
@@ -5396,7 +5477,7 @@ type ReplicaStateRequest struct {
 
 func (x *ReplicaStateRequest) Reset() {
 	*x = ReplicaStateRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5408,7 +5489,7 @@ func (x *ReplicaStateRequest) String() string {
 func (*ReplicaStateRequest) ProtoMessage() {}
 
 func (x *ReplicaStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5421,7 +5502,7 @@ func (x *ReplicaStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStateRequest.ProtoReflect.Descriptor instead.
 func (*ReplicaStateRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{56}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ReplicaStateRequest) GetGroup() uint64 {
@@ -5448,7 +5529,7 @@ type ReplicaStateResponse struct {
 
 func (x *ReplicaStateResponse) Reset() {
 	*x = ReplicaStateResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5460,7 +5541,7 @@ func (x *ReplicaStateResponse) String() string {
 func (*ReplicaStateResponse) ProtoMessage() {}
 
 func (x *ReplicaStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5473,7 +5554,7 @@ func (x *ReplicaStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStateResponse.ProtoReflect.Descriptor instead.
 func (*ReplicaStateResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{57}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ReplicaStateResponse) GetRemoved() bool {
@@ -5501,7 +5582,7 @@ type MoveShardRequest struct {
 
 func (x *MoveShardRequest) Reset() {
 	*x = MoveShardRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5513,7 +5594,7 @@ func (x *MoveShardRequest) String() string {
 func (*MoveShardRequest) ProtoMessage() {}
 
 func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5526,7 +5607,7 @@ func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardRequest.ProtoReflect.Descriptor instead.
 func (*MoveShardRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{58}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *MoveShardRequest) GetShard() uint64 {
@@ -5554,7 +5635,7 @@ type MoveShardResponse struct {
 
 func (x *MoveShardResponse) Reset() {
 	*x = MoveShardResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5566,7 +5647,7 @@ func (x *MoveShardResponse) String() string {
 func (*MoveShardResponse) ProtoMessage() {}
 
 func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5579,7 +5660,7 @@ func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardResponse.ProtoReflect.Descriptor instead.
 func (*MoveShardResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{59}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *MoveShardResponse) GetMoveId() uint64 {
@@ -5605,7 +5686,7 @@ type CancelMoveRequest struct {
 
 func (x *CancelMoveRequest) Reset() {
 	*x = CancelMoveRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5617,7 +5698,7 @@ func (x *CancelMoveRequest) String() string {
 func (*CancelMoveRequest) ProtoMessage() {}
 
 func (x *CancelMoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5630,7 +5711,7 @@ func (x *CancelMoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMoveRequest.ProtoReflect.Descriptor instead.
 func (*CancelMoveRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{60}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *CancelMoveRequest) GetMoveId() uint64 {
@@ -5648,7 +5729,7 @@ type CancelMoveResponse struct {
 
 func (x *CancelMoveResponse) Reset() {
 	*x = CancelMoveResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5660,7 +5741,7 @@ func (x *CancelMoveResponse) String() string {
 func (*CancelMoveResponse) ProtoMessage() {}
 
 func (x *CancelMoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5673,7 +5754,7 @@ func (x *CancelMoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMoveResponse.ProtoReflect.Descriptor instead.
 func (*CancelMoveResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{61}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{62}
 }
 
 type ListMovesRequest struct {
@@ -5688,7 +5769,7 @@ type ListMovesRequest struct {
 
 func (x *ListMovesRequest) Reset() {
 	*x = ListMovesRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5700,7 +5781,7 @@ func (x *ListMovesRequest) String() string {
 func (*ListMovesRequest) ProtoMessage() {}
 
 func (x *ListMovesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5713,7 +5794,7 @@ func (x *ListMovesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMovesRequest.ProtoReflect.Descriptor instead.
 func (*ListMovesRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{62}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ListMovesRequest) GetActive() bool {
@@ -5741,7 +5822,7 @@ type ListMovesResponse struct {
 
 func (x *ListMovesResponse) Reset() {
 	*x = ListMovesResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5753,7 +5834,7 @@ func (x *ListMovesResponse) String() string {
 func (*ListMovesResponse) ProtoMessage() {}
 
 func (x *ListMovesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5766,7 +5847,7 @@ func (x *ListMovesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMovesResponse.ProtoReflect.Descriptor instead.
 func (*ListMovesResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{63}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListMovesResponse) GetMoves() []*Move {
@@ -5813,7 +5894,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5825,7 +5906,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5838,7 +5919,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{64}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Move) GetId() uint64 {
@@ -5983,7 +6064,7 @@ type ChangeClusterRequest struct {
 
 func (x *ChangeClusterRequest) Reset() {
 	*x = ChangeClusterRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5995,7 +6076,7 @@ func (x *ChangeClusterRequest) String() string {
 func (*ChangeClusterRequest) ProtoMessage() {}
 
 func (x *ChangeClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6008,7 +6089,7 @@ func (x *ChangeClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeClusterRequest.ProtoReflect.Descriptor instead.
 func (*ChangeClusterRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{65}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ChangeClusterRequest) GetChange() isChangeClusterRequest_Change {
@@ -6301,7 +6382,7 @@ type RecoverGroup struct {
 
 func (x *RecoverGroup) Reset() {
 	*x = RecoverGroup{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6313,7 +6394,7 @@ func (x *RecoverGroup) String() string {
 func (*RecoverGroup) ProtoMessage() {}
 
 func (x *RecoverGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6326,7 +6407,7 @@ func (x *RecoverGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverGroup.ProtoReflect.Descriptor instead.
 func (*RecoverGroup) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{66}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RecoverGroup) GetGroup() uint64 {
@@ -6365,7 +6446,7 @@ type ChangeClusterResponse struct {
 
 func (x *ChangeClusterResponse) Reset() {
 	*x = ChangeClusterResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6377,7 +6458,7 @@ func (x *ChangeClusterResponse) String() string {
 func (*ChangeClusterResponse) ProtoMessage() {}
 
 func (x *ChangeClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6390,7 +6471,7 @@ func (x *ChangeClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeClusterResponse.ProtoReflect.Descriptor instead.
 func (*ChangeClusterResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{67}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ChangeClusterResponse) GetConfigNum() uint64 {
@@ -6452,7 +6533,7 @@ type MoveShards struct {
 
 func (x *MoveShards) Reset() {
 	*x = MoveShards{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6464,7 +6545,7 @@ func (x *MoveShards) String() string {
 func (*MoveShards) ProtoMessage() {}
 
 func (x *MoveShards) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6477,7 +6558,7 @@ func (x *MoveShards) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShards.ProtoReflect.Descriptor instead.
 func (*MoveShards) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{68}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *MoveShards) GetShards() []*MoveShardRequest {
@@ -6499,7 +6580,7 @@ type DrainNodes struct {
 
 func (x *DrainNodes) Reset() {
 	*x = DrainNodes{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6511,7 +6592,7 @@ func (x *DrainNodes) String() string {
 func (*DrainNodes) ProtoMessage() {}
 
 func (x *DrainNodes) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6524,7 +6605,7 @@ func (x *DrainNodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodes.ProtoReflect.Descriptor instead.
 func (*DrainNodes) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{69}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DrainNodes) GetNodes() []uint64 {
@@ -6554,7 +6635,7 @@ type MaintainNode struct {
 
 func (x *MaintainNode) Reset() {
 	*x = MaintainNode{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6566,7 +6647,7 @@ func (x *MaintainNode) String() string {
 func (*MaintainNode) ProtoMessage() {}
 
 func (x *MaintainNode) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6579,7 +6660,7 @@ func (x *MaintainNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainNode.ProtoReflect.Descriptor instead.
 func (*MaintainNode) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{70}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *MaintainNode) GetNode() uint64 {
@@ -6616,7 +6697,7 @@ type Maintenances struct {
 
 func (x *Maintenances) Reset() {
 	*x = Maintenances{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6628,7 +6709,7 @@ func (x *Maintenances) String() string {
 func (*Maintenances) ProtoMessage() {}
 
 func (x *Maintenances) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6641,7 +6722,7 @@ func (x *Maintenances) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Maintenances.ProtoReflect.Descriptor instead.
 func (*Maintenances) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{71}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Maintenances) GetRevision() uint64 {
@@ -6670,7 +6751,7 @@ type MoveReplica struct {
 
 func (x *MoveReplica) Reset() {
 	*x = MoveReplica{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6682,7 +6763,7 @@ func (x *MoveReplica) String() string {
 func (*MoveReplica) ProtoMessage() {}
 
 func (x *MoveReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6695,7 +6776,7 @@ func (x *MoveReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplica.ProtoReflect.Descriptor instead.
 func (*MoveReplica) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{72}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *MoveReplica) GetGroup() uint64 {
@@ -6734,7 +6815,7 @@ type Pins struct {
 
 func (x *Pins) Reset() {
 	*x = Pins{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6746,7 +6827,7 @@ func (x *Pins) String() string {
 func (*Pins) ProtoMessage() {}
 
 func (x *Pins) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6759,7 +6840,7 @@ func (x *Pins) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pins.ProtoReflect.Descriptor instead.
 func (*Pins) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{73}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Pins) GetShards() []uint64 {
@@ -6798,7 +6879,7 @@ type RemakeShards struct {
 
 func (x *RemakeShards) Reset() {
 	*x = RemakeShards{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6810,7 +6891,7 @@ func (x *RemakeShards) String() string {
 func (*RemakeShards) ProtoMessage() {}
 
 func (x *RemakeShards) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6823,7 +6904,7 @@ func (x *RemakeShards) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemakeShards.ProtoReflect.Descriptor instead.
 func (*RemakeShards) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{74}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *RemakeShards) GetShards() []uint64 {
@@ -6864,7 +6945,7 @@ type RemakePlan struct {
 
 func (x *RemakePlan) Reset() {
 	*x = RemakePlan{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[75]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6876,7 +6957,7 @@ func (x *RemakePlan) String() string {
 func (*RemakePlan) ProtoMessage() {}
 
 func (x *RemakePlan) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[75]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6889,7 +6970,7 @@ func (x *RemakePlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemakePlan.ProtoReflect.Descriptor instead.
 func (*RemakePlan) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{75}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *RemakePlan) GetLost() []uint64 {
@@ -6938,7 +7019,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[76]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6950,7 +7031,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[76]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6963,7 +7044,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{76}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Recovery) GetGroup() uint64 {
@@ -7032,7 +7113,7 @@ type LocalReplica struct {
 
 func (x *LocalReplica) Reset() {
 	*x = LocalReplica{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[77]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7044,7 +7125,7 @@ func (x *LocalReplica) String() string {
 func (*LocalReplica) ProtoMessage() {}
 
 func (x *LocalReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[77]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7057,7 +7138,7 @@ func (x *LocalReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalReplica.ProtoReflect.Descriptor instead.
 func (*LocalReplica) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{77}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *LocalReplica) GetGroup() uint64 {
@@ -7188,7 +7269,7 @@ type Foresight struct {
 
 func (x *Foresight) Reset() {
 	*x = Foresight{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[78]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7200,7 +7281,7 @@ func (x *Foresight) String() string {
 func (*Foresight) ProtoMessage() {}
 
 func (x *Foresight) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[78]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7213,7 +7294,7 @@ func (x *Foresight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Foresight.ProtoReflect.Descriptor instead.
 func (*Foresight) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{78}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Foresight) GetShards() []*ShardChange {
@@ -7286,7 +7367,7 @@ type NodeChange struct {
 
 func (x *NodeChange) Reset() {
 	*x = NodeChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[79]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7298,7 +7379,7 @@ func (x *NodeChange) String() string {
 func (*NodeChange) ProtoMessage() {}
 
 func (x *NodeChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[79]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7311,7 +7392,7 @@ func (x *NodeChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeChange.ProtoReflect.Descriptor instead.
 func (*NodeChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{79}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *NodeChange) GetNodeId() uint64 {
@@ -7362,7 +7443,7 @@ type ShardChange struct {
 
 func (x *ShardChange) Reset() {
 	*x = ShardChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[80]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7374,7 +7455,7 @@ func (x *ShardChange) String() string {
 func (*ShardChange) ProtoMessage() {}
 
 func (x *ShardChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[80]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7387,7 +7468,7 @@ func (x *ShardChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardChange.ProtoReflect.Descriptor instead.
 func (*ShardChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{80}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ShardChange) GetShard() uint64 {
@@ -7432,7 +7513,7 @@ type ReplicaChange struct {
 
 func (x *ReplicaChange) Reset() {
 	*x = ReplicaChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[81]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7444,7 +7525,7 @@ func (x *ReplicaChange) String() string {
 func (*ReplicaChange) ProtoMessage() {}
 
 func (x *ReplicaChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[81]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7457,7 +7538,7 @@ func (x *ReplicaChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaChange.ProtoReflect.Descriptor instead.
 func (*ReplicaChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{81}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ReplicaChange) GetGroup() uint64 {
@@ -7500,7 +7581,7 @@ type LeaderChange struct {
 
 func (x *LeaderChange) Reset() {
 	*x = LeaderChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[82]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7512,7 +7593,7 @@ func (x *LeaderChange) String() string {
 func (*LeaderChange) ProtoMessage() {}
 
 func (x *LeaderChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[82]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7525,7 +7606,7 @@ func (x *LeaderChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderChange.ProtoReflect.Descriptor instead.
 func (*LeaderChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{82}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *LeaderChange) GetGroup() uint64 {
@@ -7564,7 +7645,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[83]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7576,7 +7657,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[83]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7589,7 +7670,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{83}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ExplainRequest) GetWhat() isExplainRequest_What {
@@ -7678,7 +7759,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[84]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7690,7 +7771,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[84]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7703,7 +7784,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{84}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *Explanation) GetSubject() string {
@@ -7755,7 +7836,7 @@ type Candidate struct {
 
 func (x *Candidate) Reset() {
 	*x = Candidate{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[85]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7767,7 +7848,7 @@ func (x *Candidate) String() string {
 func (*Candidate) ProtoMessage() {}
 
 func (x *Candidate) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[85]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7780,7 +7861,7 @@ func (x *Candidate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Candidate.ProtoReflect.Descriptor instead.
 func (*Candidate) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{85}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *Candidate) GetId() uint64 {
@@ -7842,7 +7923,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\vInitRefusal\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\rR\bprotocol\"&\n" +
 	"\fJoinObstacle\x12\x16\n" +
-	"\x06reason\x18\x01 \x01(\tR\x06reason\"\xff\x02\n" +
+	"\x06reason\x18\x01 \x01(\tR\x06reason\"\xac\x03\n" +
 	"\x0fRegisterRequest\x12\x1b\n" +
 	"\trandom_id\x18\x01 \x01(\tR\brandomId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -7859,7 +7940,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	" \x01(\x04R\x06nodeId\x12\x1a\n" +
 	"\bprotocol\x18\v \x01(\rR\bprotocol\x12'\n" +
 	"\x0foldest_protocol\x18\f \x01(\rR\x0eoldestProtocol\x12!\n" +
-	"\fcluster_name\x18\r \x01(\tR\vclusterName\"s\n" +
+	"\fcluster_name\x18\r \x01(\tR\vclusterName\x12+\n" +
+	"\x11certificate_names\x18\x0e \x03(\fR\x10certificateNames\"s\n" +
 	"\x10RegisterResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x17\n" +
@@ -7910,11 +7992,16 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x0eremoved_groups\x18\x03 \x03(\x04R\rremovedGroups\x12#\n" +
 	"\rremoved_nodes\x18\x04 \x03(\x04R\fremovedNodes\x12\x1d\n" +
 	"\n" +
-	"same_users\x18\x05 \x01(\bR\tsameUsers\"h\n" +
+	"same_users\x18\x05 \x01(\bR\tsameUsers\"\xd6\x01\n" +
 	"\x05Users\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x1a\n" +
 	"\benforced\x18\x02 \x01(\bR\benforced\x12'\n" +
-	"\x05users\x18\x03 \x03(\v2\x11.flotilla.v1.UserR\x05users\"L\n" +
+	"\x05users\x18\x03 \x03(\v2\x11.flotilla.v1.UserR\x05users\x12I\n" +
+	"\x11node_certificates\x18\x04 \x03(\v2\x1c.flotilla.v1.NodeCertificateR\x10nodeCertificates\x12!\n" +
+	"\fformer_users\x18\x05 \x03(\x06R\vformerUsers\">\n" +
+	"\x0fNodeCertificate\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\fR\x04name\"L\n" +
 	"\x04User\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05rules\x18\x02 \x01(\fR\x05rules\x12\x1a\n" +
@@ -8564,7 +8651,7 @@ func file_flotilla_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_flotilla_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_flotilla_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 87)
+var file_flotilla_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 88)
 var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(KeyHash)(0),                  // 0: flotilla.v1.KeyHash
 	(*InitRequest)(nil),           // 1: flotilla.v1.InitRequest
@@ -8578,233 +8665,235 @@ var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(*ShardMap)(nil),              // 9: flotilla.v1.ShardMap
 	(*MapChange)(nil),             // 10: flotilla.v1.MapChange
 	(*Users)(nil),                 // 11: flotilla.v1.Users
-	(*User)(nil),                  // 12: flotilla.v1.User
-	(*Assignment)(nil),            // 13: flotilla.v1.Assignment
-	(*Group)(nil),                 // 14: flotilla.v1.Group
-	(*GroupMember)(nil),           // 15: flotilla.v1.GroupMember
-	(*Node)(nil),                  // 16: flotilla.v1.Node
-	(*GetStatusRequest)(nil),      // 17: flotilla.v1.GetStatusRequest
-	(*ClusterStatus)(nil),         // 18: flotilla.v1.ClusterStatus
-	(*TxnWait)(nil),               // 19: flotilla.v1.TxnWait
-	(*NodeStatus)(nil),            // 20: flotilla.v1.NodeStatus
-	(*GroupStatus)(nil),           // 21: flotilla.v1.GroupStatus
-	(*GroupSize)(nil),             // 22: flotilla.v1.GroupSize
-	(*EtcdSize)(nil),              // 23: flotilla.v1.EtcdSize
-	(*ShardSize)(nil),             // 24: flotilla.v1.ShardSize
-	(*ReplicaStatus)(nil),         // 25: flotilla.v1.ReplicaStatus
-	(*ShardStatus)(nil),           // 26: flotilla.v1.ShardStatus
-	(*GetNodeReportRequest)(nil),  // 27: flotilla.v1.GetNodeReportRequest
-	(*NodeReport)(nil),            // 28: flotilla.v1.NodeReport
-	(*NodeFailure)(nil),           // 29: flotilla.v1.NodeFailure
-	(*KeyCounts)(nil),             // 30: flotilla.v1.KeyCounts
-	(*GroupKeys)(nil),             // 31: flotilla.v1.GroupKeys
-	(*SnapshotProgress)(nil),      // 32: flotilla.v1.SnapshotProgress
-	(*Absence)(nil),               // 33: flotilla.v1.Absence
-	(*Requests)(nil),              // 34: flotilla.v1.Requests
-	(*SlowRequest)(nil),           // 35: flotilla.v1.SlowRequest
-	(*GroupLoad)(nil),             // 36: flotilla.v1.GroupLoad
-	(*ShardLoad)(nil),             // 37: flotilla.v1.ShardLoad
-	(*HotKey)(nil),                // 38: flotilla.v1.HotKey
-	(*GetConfigRequest)(nil),      // 39: flotilla.v1.GetConfigRequest
-	(*Config)(nil),                // 40: flotilla.v1.Config
-	(*ListEventsRequest)(nil),     // 41: flotilla.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),    // 42: flotilla.v1.ListEventsResponse
-	(*Event)(nil),                 // 43: flotilla.v1.Event
-	(*ClearedRange)(nil),          // 44: flotilla.v1.ClearedRange
-	(*RecordClearsRequest)(nil),   // 45: flotilla.v1.RecordClearsRequest
-	(*RecordClearsResponse)(nil),  // 46: flotilla.v1.RecordClearsResponse
-	(*ClearRecord)(nil),           // 47: flotilla.v1.ClearRecord
-	(*ExecuteRequest)(nil),        // 48: flotilla.v1.ExecuteRequest
-	(*Settle)(nil),                // 49: flotilla.v1.Settle
-	(*Recover)(nil),               // 50: flotilla.v1.Recover
-	(*ImportShard)(nil),           // 51: flotilla.v1.ImportShard
-	(*MoveReport)(nil),            // 52: flotilla.v1.MoveReport
-	(*TransferLeader)(nil),        // 53: flotilla.v1.TransferLeader
-	(*ChangeMembership)(nil),      // 54: flotilla.v1.ChangeMembership
-	(*Birth)(nil),                 // 55: flotilla.v1.Birth
-	(*ExecuteResponse)(nil),       // 56: flotilla.v1.ExecuteResponse
-	(*ReplicaStateRequest)(nil),   // 57: flotilla.v1.ReplicaStateRequest
-	(*ReplicaStateResponse)(nil),  // 58: flotilla.v1.ReplicaStateResponse
-	(*MoveShardRequest)(nil),      // 59: flotilla.v1.MoveShardRequest
-	(*MoveShardResponse)(nil),     // 60: flotilla.v1.MoveShardResponse
-	(*CancelMoveRequest)(nil),     // 61: flotilla.v1.CancelMoveRequest
-	(*CancelMoveResponse)(nil),    // 62: flotilla.v1.CancelMoveResponse
-	(*ListMovesRequest)(nil),      // 63: flotilla.v1.ListMovesRequest
-	(*ListMovesResponse)(nil),     // 64: flotilla.v1.ListMovesResponse
-	(*Move)(nil),                  // 65: flotilla.v1.Move
-	(*ChangeClusterRequest)(nil),  // 66: flotilla.v1.ChangeClusterRequest
-	(*RecoverGroup)(nil),          // 67: flotilla.v1.RecoverGroup
-	(*ChangeClusterResponse)(nil), // 68: flotilla.v1.ChangeClusterResponse
-	(*MoveShards)(nil),            // 69: flotilla.v1.MoveShards
-	(*DrainNodes)(nil),            // 70: flotilla.v1.DrainNodes
-	(*MaintainNode)(nil),          // 71: flotilla.v1.MaintainNode
-	(*Maintenances)(nil),          // 72: flotilla.v1.Maintenances
-	(*MoveReplica)(nil),           // 73: flotilla.v1.MoveReplica
-	(*Pins)(nil),                  // 74: flotilla.v1.Pins
-	(*RemakeShards)(nil),          // 75: flotilla.v1.RemakeShards
-	(*RemakePlan)(nil),            // 76: flotilla.v1.RemakePlan
-	(*Recovery)(nil),              // 77: flotilla.v1.Recovery
-	(*LocalReplica)(nil),          // 78: flotilla.v1.LocalReplica
-	(*Foresight)(nil),             // 79: flotilla.v1.Foresight
-	(*NodeChange)(nil),            // 80: flotilla.v1.NodeChange
-	(*ShardChange)(nil),           // 81: flotilla.v1.ShardChange
-	(*ReplicaChange)(nil),         // 82: flotilla.v1.ReplicaChange
-	(*LeaderChange)(nil),          // 83: flotilla.v1.LeaderChange
-	(*ExplainRequest)(nil),        // 84: flotilla.v1.ExplainRequest
-	(*Explanation)(nil),           // 85: flotilla.v1.Explanation
-	(*Candidate)(nil),             // 86: flotilla.v1.Candidate
-	nil,                           // 87: flotilla.v1.Maintenances.UntilMsEntry
-	(*CopyHolds)(nil),             // 88: flotilla.v1.CopyHolds
-	(*Verification)(nil),          // 89: flotilla.v1.Verification
-	(*HealthFacts)(nil),           // 90: flotilla.v1.HealthFacts
-	(*CopyProgress)(nil),          // 91: flotilla.v1.CopyProgress
-	(*Wait)(nil),                  // 92: flotilla.v1.Wait
-	(*Vitals)(nil),                // 93: flotilla.v1.Vitals
-	(*Closure)(nil),               // 94: flotilla.v1.Closure
-	(*IdleGoals)(nil),             // 95: flotilla.v1.IdleGoals
-	(*NodeChecks)(nil),            // 96: flotilla.v1.NodeChecks
-	(*RecordedChecks)(nil),        // 97: flotilla.v1.RecordedChecks
-	(*Concern)(nil),               // 98: flotilla.v1.Concern
-	(*Links)(nil),                 // 99: flotilla.v1.Links
-	(*Oversight)(nil),             // 100: flotilla.v1.Oversight
+	(*NodeCertificate)(nil),       // 12: flotilla.v1.NodeCertificate
+	(*User)(nil),                  // 13: flotilla.v1.User
+	(*Assignment)(nil),            // 14: flotilla.v1.Assignment
+	(*Group)(nil),                 // 15: flotilla.v1.Group
+	(*GroupMember)(nil),           // 16: flotilla.v1.GroupMember
+	(*Node)(nil),                  // 17: flotilla.v1.Node
+	(*GetStatusRequest)(nil),      // 18: flotilla.v1.GetStatusRequest
+	(*ClusterStatus)(nil),         // 19: flotilla.v1.ClusterStatus
+	(*TxnWait)(nil),               // 20: flotilla.v1.TxnWait
+	(*NodeStatus)(nil),            // 21: flotilla.v1.NodeStatus
+	(*GroupStatus)(nil),           // 22: flotilla.v1.GroupStatus
+	(*GroupSize)(nil),             // 23: flotilla.v1.GroupSize
+	(*EtcdSize)(nil),              // 24: flotilla.v1.EtcdSize
+	(*ShardSize)(nil),             // 25: flotilla.v1.ShardSize
+	(*ReplicaStatus)(nil),         // 26: flotilla.v1.ReplicaStatus
+	(*ShardStatus)(nil),           // 27: flotilla.v1.ShardStatus
+	(*GetNodeReportRequest)(nil),  // 28: flotilla.v1.GetNodeReportRequest
+	(*NodeReport)(nil),            // 29: flotilla.v1.NodeReport
+	(*NodeFailure)(nil),           // 30: flotilla.v1.NodeFailure
+	(*KeyCounts)(nil),             // 31: flotilla.v1.KeyCounts
+	(*GroupKeys)(nil),             // 32: flotilla.v1.GroupKeys
+	(*SnapshotProgress)(nil),      // 33: flotilla.v1.SnapshotProgress
+	(*Absence)(nil),               // 34: flotilla.v1.Absence
+	(*Requests)(nil),              // 35: flotilla.v1.Requests
+	(*SlowRequest)(nil),           // 36: flotilla.v1.SlowRequest
+	(*GroupLoad)(nil),             // 37: flotilla.v1.GroupLoad
+	(*ShardLoad)(nil),             // 38: flotilla.v1.ShardLoad
+	(*HotKey)(nil),                // 39: flotilla.v1.HotKey
+	(*GetConfigRequest)(nil),      // 40: flotilla.v1.GetConfigRequest
+	(*Config)(nil),                // 41: flotilla.v1.Config
+	(*ListEventsRequest)(nil),     // 42: flotilla.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),    // 43: flotilla.v1.ListEventsResponse
+	(*Event)(nil),                 // 44: flotilla.v1.Event
+	(*ClearedRange)(nil),          // 45: flotilla.v1.ClearedRange
+	(*RecordClearsRequest)(nil),   // 46: flotilla.v1.RecordClearsRequest
+	(*RecordClearsResponse)(nil),  // 47: flotilla.v1.RecordClearsResponse
+	(*ClearRecord)(nil),           // 48: flotilla.v1.ClearRecord
+	(*ExecuteRequest)(nil),        // 49: flotilla.v1.ExecuteRequest
+	(*Settle)(nil),                // 50: flotilla.v1.Settle
+	(*Recover)(nil),               // 51: flotilla.v1.Recover
+	(*ImportShard)(nil),           // 52: flotilla.v1.ImportShard
+	(*MoveReport)(nil),            // 53: flotilla.v1.MoveReport
+	(*TransferLeader)(nil),        // 54: flotilla.v1.TransferLeader
+	(*ChangeMembership)(nil),      // 55: flotilla.v1.ChangeMembership
+	(*Birth)(nil),                 // 56: flotilla.v1.Birth
+	(*ExecuteResponse)(nil),       // 57: flotilla.v1.ExecuteResponse
+	(*ReplicaStateRequest)(nil),   // 58: flotilla.v1.ReplicaStateRequest
+	(*ReplicaStateResponse)(nil),  // 59: flotilla.v1.ReplicaStateResponse
+	(*MoveShardRequest)(nil),      // 60: flotilla.v1.MoveShardRequest
+	(*MoveShardResponse)(nil),     // 61: flotilla.v1.MoveShardResponse
+	(*CancelMoveRequest)(nil),     // 62: flotilla.v1.CancelMoveRequest
+	(*CancelMoveResponse)(nil),    // 63: flotilla.v1.CancelMoveResponse
+	(*ListMovesRequest)(nil),      // 64: flotilla.v1.ListMovesRequest
+	(*ListMovesResponse)(nil),     // 65: flotilla.v1.ListMovesResponse
+	(*Move)(nil),                  // 66: flotilla.v1.Move
+	(*ChangeClusterRequest)(nil),  // 67: flotilla.v1.ChangeClusterRequest
+	(*RecoverGroup)(nil),          // 68: flotilla.v1.RecoverGroup
+	(*ChangeClusterResponse)(nil), // 69: flotilla.v1.ChangeClusterResponse
+	(*MoveShards)(nil),            // 70: flotilla.v1.MoveShards
+	(*DrainNodes)(nil),            // 71: flotilla.v1.DrainNodes
+	(*MaintainNode)(nil),          // 72: flotilla.v1.MaintainNode
+	(*Maintenances)(nil),          // 73: flotilla.v1.Maintenances
+	(*MoveReplica)(nil),           // 74: flotilla.v1.MoveReplica
+	(*Pins)(nil),                  // 75: flotilla.v1.Pins
+	(*RemakeShards)(nil),          // 76: flotilla.v1.RemakeShards
+	(*RemakePlan)(nil),            // 77: flotilla.v1.RemakePlan
+	(*Recovery)(nil),              // 78: flotilla.v1.Recovery
+	(*LocalReplica)(nil),          // 79: flotilla.v1.LocalReplica
+	(*Foresight)(nil),             // 80: flotilla.v1.Foresight
+	(*NodeChange)(nil),            // 81: flotilla.v1.NodeChange
+	(*ShardChange)(nil),           // 82: flotilla.v1.ShardChange
+	(*ReplicaChange)(nil),         // 83: flotilla.v1.ReplicaChange
+	(*LeaderChange)(nil),          // 84: flotilla.v1.LeaderChange
+	(*ExplainRequest)(nil),        // 85: flotilla.v1.ExplainRequest
+	(*Explanation)(nil),           // 86: flotilla.v1.Explanation
+	(*Candidate)(nil),             // 87: flotilla.v1.Candidate
+	nil,                           // 88: flotilla.v1.Maintenances.UntilMsEntry
+	(*CopyHolds)(nil),             // 89: flotilla.v1.CopyHolds
+	(*Verification)(nil),          // 90: flotilla.v1.Verification
+	(*HealthFacts)(nil),           // 91: flotilla.v1.HealthFacts
+	(*CopyProgress)(nil),          // 92: flotilla.v1.CopyProgress
+	(*Wait)(nil),                  // 93: flotilla.v1.Wait
+	(*Vitals)(nil),                // 94: flotilla.v1.Vitals
+	(*Closure)(nil),               // 95: flotilla.v1.Closure
+	(*IdleGoals)(nil),             // 96: flotilla.v1.IdleGoals
+	(*NodeChecks)(nil),            // 97: flotilla.v1.NodeChecks
+	(*RecordedChecks)(nil),        // 98: flotilla.v1.RecordedChecks
+	(*Concern)(nil),               // 99: flotilla.v1.Concern
+	(*Links)(nil),                 // 100: flotilla.v1.Links
+	(*Oversight)(nil),             // 101: flotilla.v1.Oversight
 }
 var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	9,   // 0: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
-	13,  // 1: flotilla.v1.ShardMap.shards:type_name -> flotilla.v1.Assignment
-	14,  // 2: flotilla.v1.ShardMap.groups:type_name -> flotilla.v1.Group
-	16,  // 3: flotilla.v1.ShardMap.nodes:type_name -> flotilla.v1.Node
+	14,  // 1: flotilla.v1.ShardMap.shards:type_name -> flotilla.v1.Assignment
+	15,  // 2: flotilla.v1.ShardMap.groups:type_name -> flotilla.v1.Group
+	17,  // 3: flotilla.v1.ShardMap.nodes:type_name -> flotilla.v1.Node
 	11,  // 4: flotilla.v1.ShardMap.users:type_name -> flotilla.v1.Users
 	10,  // 5: flotilla.v1.ShardMap.change:type_name -> flotilla.v1.MapChange
 	0,   // 6: flotilla.v1.ShardMap.hash:type_name -> flotilla.v1.KeyHash
-	88,  // 7: flotilla.v1.ShardMap.holds:type_name -> flotilla.v1.CopyHolds
-	12,  // 8: flotilla.v1.Users.users:type_name -> flotilla.v1.User
-	15,  // 9: flotilla.v1.Group.members:type_name -> flotilla.v1.GroupMember
-	20,  // 10: flotilla.v1.ClusterStatus.nodes:type_name -> flotilla.v1.NodeStatus
-	21,  // 11: flotilla.v1.ClusterStatus.groups:type_name -> flotilla.v1.GroupStatus
-	26,  // 12: flotilla.v1.ClusterStatus.shards:type_name -> flotilla.v1.ShardStatus
-	65,  // 13: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
-	36,  // 14: flotilla.v1.ClusterStatus.loads:type_name -> flotilla.v1.GroupLoad
-	19,  // 15: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
-	34,  // 16: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
-	35,  // 17: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
-	89,  // 18: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
-	90,  // 19: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
-	91,  // 20: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
-	0,   // 21: flotilla.v1.ClusterStatus.hash:type_name -> flotilla.v1.KeyHash
-	88,  // 22: flotilla.v1.ClusterStatus.holds:type_name -> flotilla.v1.CopyHolds
-	92,  // 23: flotilla.v1.ClusterStatus.waits:type_name -> flotilla.v1.Wait
-	16,  // 24: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
-	93,  // 25: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
-	92,  // 26: flotilla.v1.NodeStatus.waits:type_name -> flotilla.v1.Wait
-	25,  // 27: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
-	22,  // 28: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
-	94,  // 29: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
-	25,  // 30: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
-	24,  // 31: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
-	23,  // 32: flotilla.v1.GroupSize.fullest_etcds:type_name -> flotilla.v1.EtcdSize
-	95,  // 33: flotilla.v1.GetNodeReportRequest.idle_goals:type_name -> flotilla.v1.IdleGoals
-	21,  // 34: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
-	26,  // 35: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
-	52,  // 36: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
-	36,  // 37: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
-	36,  // 38: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
-	78,  // 39: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
-	19,  // 40: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
-	33,  // 41: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
-	72,  // 42: flotilla.v1.NodeReport.maintenances:type_name -> flotilla.v1.Maintenances
-	34,  // 43: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
-	35,  // 44: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
-	32,  // 45: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
-	29,  // 46: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
-	30,  // 47: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
-	96,  // 48: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
-	97,  // 49: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
-	98,  // 50: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
-	93,  // 51: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
-	99,  // 52: flotilla.v1.NodeReport.links:type_name -> flotilla.v1.Links
-	100, // 53: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
-	91,  // 54: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
-	92,  // 55: flotilla.v1.NodeReport.waits:type_name -> flotilla.v1.Wait
-	98,  // 56: flotilla.v1.NodeReport.planner_concerns:type_name -> flotilla.v1.Concern
-	92,  // 57: flotilla.v1.NodeReport.lost_shards:type_name -> flotilla.v1.Wait
-	31,  // 58: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
-	37,  // 59: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
-	38,  // 60: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
-	14,  // 61: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
-	74,  // 62: flotilla.v1.Config.pins:type_name -> flotilla.v1.Pins
-	43,  // 63: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
-	44,  // 64: flotilla.v1.Event.cleared:type_name -> flotilla.v1.ClearedRange
-	47,  // 65: flotilla.v1.RecordClearsRequest.clears:type_name -> flotilla.v1.ClearRecord
-	44,  // 66: flotilla.v1.ClearRecord.range:type_name -> flotilla.v1.ClearedRange
-	53,  // 67: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
-	54,  // 68: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
-	55,  // 69: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
-	51,  // 70: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
-	50,  // 71: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
-	49,  // 72: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
-	15,  // 73: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
-	52,  // 74: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
-	26,  // 75: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
-	65,  // 76: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
-	67,  // 77: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
-	59,  // 78: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
-	75,  // 79: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
-	69,  // 80: flotilla.v1.ChangeClusterRequest.move_shards:type_name -> flotilla.v1.MoveShards
-	70,  // 81: flotilla.v1.ChangeClusterRequest.drain_nodes:type_name -> flotilla.v1.DrainNodes
-	73,  // 82: flotilla.v1.ChangeClusterRequest.move_replica:type_name -> flotilla.v1.MoveReplica
-	71,  // 83: flotilla.v1.ChangeClusterRequest.maintain_node:type_name -> flotilla.v1.MaintainNode
-	79,  // 84: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
-	77,  // 85: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
-	76,  // 86: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
-	59,  // 87: flotilla.v1.MoveShards.shards:type_name -> flotilla.v1.MoveShardRequest
-	87,  // 88: flotilla.v1.Maintenances.until_ms:type_name -> flotilla.v1.Maintenances.UntilMsEntry
-	73,  // 89: flotilla.v1.Pins.moving:type_name -> flotilla.v1.MoveReplica
-	73,  // 90: flotilla.v1.Pins.placed:type_name -> flotilla.v1.MoveReplica
-	78,  // 91: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
-	81,  // 92: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
-	82,  // 93: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
-	83,  // 94: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
-	80,  // 95: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
-	86,  // 96: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
-	43,  // 97: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
-	85,  // 98: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
-	1,   // 99: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
-	5,   // 100: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
-	7,   // 101: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
-	8,   // 102: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
-	17,  // 103: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
-	27,  // 104: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
-	39,  // 105: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
-	41,  // 106: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
-	48,  // 107: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
-	57,  // 108: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
-	59,  // 109: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
-	61,  // 110: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
-	63,  // 111: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
-	66,  // 112: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
-	84,  // 113: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
-	45,  // 114: flotilla.v1.Clears.RecordClears:input_type -> flotilla.v1.RecordClearsRequest
-	2,   // 115: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
-	6,   // 116: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
-	9,   // 117: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
-	9,   // 118: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
-	18,  // 119: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
-	28,  // 120: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
-	40,  // 121: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
-	42,  // 122: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
-	56,  // 123: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
-	58,  // 124: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
-	60,  // 125: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
-	62,  // 126: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
-	64,  // 127: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
-	68,  // 128: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
-	85,  // 129: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
-	46,  // 130: flotilla.v1.Clears.RecordClears:output_type -> flotilla.v1.RecordClearsResponse
-	115, // [115:131] is the sub-list for method output_type
-	99,  // [99:115] is the sub-list for method input_type
-	99,  // [99:99] is the sub-list for extension type_name
-	99,  // [99:99] is the sub-list for extension extendee
-	0,   // [0:99] is the sub-list for field type_name
+	89,  // 7: flotilla.v1.ShardMap.holds:type_name -> flotilla.v1.CopyHolds
+	13,  // 8: flotilla.v1.Users.users:type_name -> flotilla.v1.User
+	12,  // 9: flotilla.v1.Users.node_certificates:type_name -> flotilla.v1.NodeCertificate
+	16,  // 10: flotilla.v1.Group.members:type_name -> flotilla.v1.GroupMember
+	21,  // 11: flotilla.v1.ClusterStatus.nodes:type_name -> flotilla.v1.NodeStatus
+	22,  // 12: flotilla.v1.ClusterStatus.groups:type_name -> flotilla.v1.GroupStatus
+	27,  // 13: flotilla.v1.ClusterStatus.shards:type_name -> flotilla.v1.ShardStatus
+	66,  // 14: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
+	37,  // 15: flotilla.v1.ClusterStatus.loads:type_name -> flotilla.v1.GroupLoad
+	20,  // 16: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
+	35,  // 17: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
+	36,  // 18: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
+	90,  // 19: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
+	91,  // 20: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
+	92,  // 21: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
+	0,   // 22: flotilla.v1.ClusterStatus.hash:type_name -> flotilla.v1.KeyHash
+	89,  // 23: flotilla.v1.ClusterStatus.holds:type_name -> flotilla.v1.CopyHolds
+	93,  // 24: flotilla.v1.ClusterStatus.waits:type_name -> flotilla.v1.Wait
+	17,  // 25: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
+	94,  // 26: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
+	93,  // 27: flotilla.v1.NodeStatus.waits:type_name -> flotilla.v1.Wait
+	26,  // 28: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
+	23,  // 29: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
+	95,  // 30: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
+	26,  // 31: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
+	25,  // 32: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
+	24,  // 33: flotilla.v1.GroupSize.fullest_etcds:type_name -> flotilla.v1.EtcdSize
+	96,  // 34: flotilla.v1.GetNodeReportRequest.idle_goals:type_name -> flotilla.v1.IdleGoals
+	22,  // 35: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
+	27,  // 36: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
+	53,  // 37: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
+	37,  // 38: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
+	37,  // 39: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
+	79,  // 40: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
+	20,  // 41: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
+	34,  // 42: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
+	73,  // 43: flotilla.v1.NodeReport.maintenances:type_name -> flotilla.v1.Maintenances
+	35,  // 44: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
+	36,  // 45: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
+	33,  // 46: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
+	30,  // 47: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
+	31,  // 48: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
+	97,  // 49: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
+	98,  // 50: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
+	99,  // 51: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
+	94,  // 52: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
+	100, // 53: flotilla.v1.NodeReport.links:type_name -> flotilla.v1.Links
+	101, // 54: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
+	92,  // 55: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
+	93,  // 56: flotilla.v1.NodeReport.waits:type_name -> flotilla.v1.Wait
+	99,  // 57: flotilla.v1.NodeReport.planner_concerns:type_name -> flotilla.v1.Concern
+	93,  // 58: flotilla.v1.NodeReport.lost_shards:type_name -> flotilla.v1.Wait
+	32,  // 59: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
+	38,  // 60: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
+	39,  // 61: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
+	15,  // 62: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
+	75,  // 63: flotilla.v1.Config.pins:type_name -> flotilla.v1.Pins
+	44,  // 64: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
+	45,  // 65: flotilla.v1.Event.cleared:type_name -> flotilla.v1.ClearedRange
+	48,  // 66: flotilla.v1.RecordClearsRequest.clears:type_name -> flotilla.v1.ClearRecord
+	45,  // 67: flotilla.v1.ClearRecord.range:type_name -> flotilla.v1.ClearedRange
+	54,  // 68: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
+	55,  // 69: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
+	56,  // 70: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
+	52,  // 71: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
+	51,  // 72: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
+	50,  // 73: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
+	16,  // 74: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
+	53,  // 75: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
+	27,  // 76: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
+	66,  // 77: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
+	68,  // 78: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
+	60,  // 79: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
+	76,  // 80: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
+	70,  // 81: flotilla.v1.ChangeClusterRequest.move_shards:type_name -> flotilla.v1.MoveShards
+	71,  // 82: flotilla.v1.ChangeClusterRequest.drain_nodes:type_name -> flotilla.v1.DrainNodes
+	74,  // 83: flotilla.v1.ChangeClusterRequest.move_replica:type_name -> flotilla.v1.MoveReplica
+	72,  // 84: flotilla.v1.ChangeClusterRequest.maintain_node:type_name -> flotilla.v1.MaintainNode
+	80,  // 85: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
+	78,  // 86: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
+	77,  // 87: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
+	60,  // 88: flotilla.v1.MoveShards.shards:type_name -> flotilla.v1.MoveShardRequest
+	88,  // 89: flotilla.v1.Maintenances.until_ms:type_name -> flotilla.v1.Maintenances.UntilMsEntry
+	74,  // 90: flotilla.v1.Pins.moving:type_name -> flotilla.v1.MoveReplica
+	74,  // 91: flotilla.v1.Pins.placed:type_name -> flotilla.v1.MoveReplica
+	79,  // 92: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
+	82,  // 93: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
+	83,  // 94: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
+	84,  // 95: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
+	81,  // 96: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
+	87,  // 97: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
+	44,  // 98: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
+	86,  // 99: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
+	1,   // 100: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
+	5,   // 101: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
+	7,   // 102: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
+	8,   // 103: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
+	18,  // 104: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
+	28,  // 105: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
+	40,  // 106: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
+	42,  // 107: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
+	49,  // 108: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
+	58,  // 109: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
+	60,  // 110: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
+	62,  // 111: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
+	64,  // 112: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
+	67,  // 113: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
+	85,  // 114: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
+	46,  // 115: flotilla.v1.Clears.RecordClears:input_type -> flotilla.v1.RecordClearsRequest
+	2,   // 116: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
+	6,   // 117: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
+	9,   // 118: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
+	9,   // 119: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
+	19,  // 120: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
+	29,  // 121: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
+	41,  // 122: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
+	43,  // 123: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
+	57,  // 124: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
+	59,  // 125: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
+	61,  // 126: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
+	63,  // 127: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
+	65,  // 128: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
+	69,  // 129: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
+	86,  // 130: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
+	47,  // 131: flotilla.v1.Clears.RecordClears:output_type -> flotilla.v1.RecordClearsResponse
+	116, // [116:132] is the sub-list for method output_type
+	100, // [100:116] is the sub-list for method input_type
+	100, // [100:100] is the sub-list for extension type_name
+	100, // [100:100] is the sub-list for extension extendee
+	0,   // [0:100] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_cluster_proto_init() }
@@ -8818,9 +8907,9 @@ func file_flotilla_v1_cluster_proto_init() {
 	file_flotilla_v1_verify_proto_init()
 	file_flotilla_v1_cluster_proto_msgTypes[6].OneofWrappers = []any{}
 	file_flotilla_v1_cluster_proto_msgTypes[7].OneofWrappers = []any{}
-	file_flotilla_v1_cluster_proto_msgTypes[26].OneofWrappers = []any{}
-	file_flotilla_v1_cluster_proto_msgTypes[34].OneofWrappers = []any{}
-	file_flotilla_v1_cluster_proto_msgTypes[47].OneofWrappers = []any{
+	file_flotilla_v1_cluster_proto_msgTypes[27].OneofWrappers = []any{}
+	file_flotilla_v1_cluster_proto_msgTypes[35].OneofWrappers = []any{}
+	file_flotilla_v1_cluster_proto_msgTypes[48].OneofWrappers = []any{
 		(*ExecuteRequest_TransferLeader)(nil),
 		(*ExecuteRequest_ChangeMembership)(nil),
 		(*ExecuteRequest_Birth)(nil),
@@ -8828,7 +8917,7 @@ func file_flotilla_v1_cluster_proto_init() {
 		(*ExecuteRequest_Recover)(nil),
 		(*ExecuteRequest_Settle)(nil),
 	}
-	file_flotilla_v1_cluster_proto_msgTypes[65].OneofWrappers = []any{
+	file_flotilla_v1_cluster_proto_msgTypes[66].OneofWrappers = []any{
 		(*ChangeClusterRequest_AddGroups)(nil),
 		(*ChangeClusterRequest_RemoveGroup)(nil),
 		(*ChangeClusterRequest_DrainNode)(nil),
@@ -8845,8 +8934,8 @@ func file_flotilla_v1_cluster_proto_init() {
 		(*ChangeClusterRequest_UnpinReplicas)(nil),
 		(*ChangeClusterRequest_MaintainNode)(nil),
 	}
-	file_flotilla_v1_cluster_proto_msgTypes[78].OneofWrappers = []any{}
-	file_flotilla_v1_cluster_proto_msgTypes[83].OneofWrappers = []any{
+	file_flotilla_v1_cluster_proto_msgTypes[79].OneofWrappers = []any{}
+	file_flotilla_v1_cluster_proto_msgTypes[84].OneofWrappers = []any{
 		(*ExplainRequest_Shard)(nil),
 		(*ExplainRequest_Group)(nil),
 		(*ExplainRequest_Node)(nil),
@@ -8858,7 +8947,7 @@ func file_flotilla_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_cluster_proto_rawDesc), len(file_flotilla_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   87,
+			NumMessages:   88,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -22,8 +22,12 @@ const (
 )
 
 type UpgradeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Finish        bool                   `protobuf:"varint,1,opt,name=finish,proto3" json:"finish,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Finish bool                   `protobuf:"varint,1,opt,name=finish,proto3" json:"finish,omitempty"`
+	// adopt_clients creates users for the certificates of recent clients that have none. Level 9 refuses them otherwise.
+	AdoptClients bool `protobuf:"varint,2,opt,name=adopt_clients,json=adoptClients,proto3" json:"adopt_clients,omitempty"`
+	// force raises the level even if that locks out recent clients.
+	Force         bool `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -65,6 +69,20 @@ func (x *UpgradeRequest) GetFinish() bool {
 	return false
 }
 
+func (x *UpgradeRequest) GetAdoptClients() bool {
+	if x != nil {
+		return x.AdoptClients
+	}
+	return false
+}
+
+func (x *UpgradeRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
+}
+
 type UpgradeStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// level is the cluster's feature level.
@@ -76,7 +94,9 @@ type UpgradeStatus struct {
 	// groups lists the groups whose log is known not to have the cluster's level yet.
 	Groups []*GroupLevel `protobuf:"bytes,4,rep,name=groups,proto3" json:"groups,omitempty"`
 	// waiting_for lists what has to happen before finish can set next, or before that has taken effect everywhere.
-	WaitingFor    []string `protobuf:"bytes,5,rep,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
+	WaitingFor []string `protobuf:"bytes,5,rep,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
+	// access_changes says what this call has changed about users and rights.
+	AccessChanges []string `protobuf:"bytes,6,rep,name=access_changes,json=accessChanges,proto3" json:"access_changes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -142,6 +162,13 @@ func (x *UpgradeStatus) GetGroups() []*GroupLevel {
 func (x *UpgradeStatus) GetWaitingFor() []string {
 	if x != nil {
 		return x.WaitingFor
+	}
+	return nil
+}
+
+func (x *UpgradeStatus) GetAccessChanges() []string {
+	if x != nil {
+		return x.AccessChanges
 	}
 	return nil
 }
@@ -360,10 +387,14 @@ func (x *PrepareLevelRequest) GetLevel() uint32 {
 }
 
 type PrepareLevelResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Highest       uint32                 `protobuf:"varint,1,opt,name=highest,proto3" json:"highest,omitempty"`
-	Prepared      uint32                 `protobuf:"varint,2,opt,name=prepared,proto3" json:"prepared,omitempty"`
-	Version       string                 `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Highest  uint32                 `protobuf:"varint,1,opt,name=highest,proto3" json:"highest,omitempty"`
+	Prepared uint32                 `protobuf:"varint,2,opt,name=prepared,proto3" json:"prepared,omitempty"`
+	Version  string                 `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
+	// certificate_names is as in RegisterRequest.
+	CertificateNames [][]byte `protobuf:"bytes,4,rep,name=certificate_names,json=certificateNames,proto3" json:"certificate_names,omitempty"`
+	// clients lists the node's recent clients that level 9 may refuse. It is empty once the cluster has that level.
+	Clients       []*SeenClient `protobuf:"bytes,5,rep,name=clients,proto3" json:"clients,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -419,20 +450,37 @@ func (x *PrepareLevelResponse) GetVersion() string {
 	return ""
 }
 
+func (x *PrepareLevelResponse) GetCertificateNames() [][]byte {
+	if x != nil {
+		return x.CertificateNames
+	}
+	return nil
+}
+
+func (x *PrepareLevelResponse) GetClients() []*SeenClient {
+	if x != nil {
+		return x.Clients
+	}
+	return nil
+}
+
 var File_flotilla_v1_upgrade_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_upgrade_proto_rawDesc = "" +
 	"\n" +
-	"\x19flotilla/v1/upgrade.proto\x12\vflotilla.v1\"(\n" +
+	"\x19flotilla/v1/upgrade.proto\x12\vflotilla.v1\x1a\x18flotilla/v1/access.proto\"c\n" +
 	"\x0eUpgradeRequest\x12\x16\n" +
-	"\x06finish\x18\x01 \x01(\bR\x06finish\"\xb9\x01\n" +
+	"\x06finish\x18\x01 \x01(\bR\x06finish\x12#\n" +
+	"\radopt_clients\x18\x02 \x01(\bR\fadoptClients\x12\x14\n" +
+	"\x05force\x18\x03 \x01(\bR\x05force\"\xe0\x01\n" +
 	"\rUpgradeStatus\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\rR\x04next\x12,\n" +
 	"\x05nodes\x18\x03 \x03(\v2\x16.flotilla.v1.NodeLevelR\x05nodes\x12/\n" +
 	"\x06groups\x18\x04 \x03(\v2\x17.flotilla.v1.GroupLevelR\x06groups\x12\x1f\n" +
 	"\vwaiting_for\x18\x05 \x03(\tR\n" +
-	"waitingFor\"\xa2\x01\n" +
+	"waitingFor\x12%\n" +
+	"\x0eaccess_changes\x18\x06 \x03(\tR\raccessChanges\"\xa2\x01\n" +
 	"\tNodeLevel\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -449,11 +497,13 @@ const file_flotilla_v1_upgrade_proto_rawDesc = "" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\x04R\x06nodeId\x12\x14\n" +
-	"\x05level\x18\x03 \x01(\rR\x05level\"f\n" +
+	"\x05level\x18\x03 \x01(\rR\x05level\"\xc6\x01\n" +
 	"\x14PrepareLevelResponse\x12\x18\n" +
 	"\ahighest\x18\x01 \x01(\rR\ahighest\x12\x1a\n" +
 	"\bprepared\x18\x02 \x01(\rR\bprepared\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\tR\aversion2\xa3\x01\n" +
+	"\aversion\x18\x03 \x01(\tR\aversion\x12+\n" +
+	"\x11certificate_names\x18\x04 \x03(\fR\x10certificateNames\x121\n" +
+	"\aclients\x18\x05 \x03(\v2\x17.flotilla.v1.SeenClientR\aclients2\xa3\x01\n" +
 	"\bUpgrades\x12B\n" +
 	"\aUpgrade\x12\x1b.flotilla.v1.UpgradeRequest\x1a\x1a.flotilla.v1.UpgradeStatus\x12S\n" +
 	"\fPrepareLevel\x12 .flotilla.v1.PrepareLevelRequest\x1a!.flotilla.v1.PrepareLevelResponseB<Z:github.com/flotilla-kv/flotilla/api/flotilla/v1;flotillav1b\x06proto3"
@@ -478,19 +528,21 @@ var file_flotilla_v1_upgrade_proto_goTypes = []any{
 	(*GroupLevel)(nil),           // 3: flotilla.v1.GroupLevel
 	(*PrepareLevelRequest)(nil),  // 4: flotilla.v1.PrepareLevelRequest
 	(*PrepareLevelResponse)(nil), // 5: flotilla.v1.PrepareLevelResponse
+	(*SeenClient)(nil),           // 6: flotilla.v1.SeenClient
 }
 var file_flotilla_v1_upgrade_proto_depIdxs = []int32{
 	2, // 0: flotilla.v1.UpgradeStatus.nodes:type_name -> flotilla.v1.NodeLevel
 	3, // 1: flotilla.v1.UpgradeStatus.groups:type_name -> flotilla.v1.GroupLevel
-	0, // 2: flotilla.v1.Upgrades.Upgrade:input_type -> flotilla.v1.UpgradeRequest
-	4, // 3: flotilla.v1.Upgrades.PrepareLevel:input_type -> flotilla.v1.PrepareLevelRequest
-	1, // 4: flotilla.v1.Upgrades.Upgrade:output_type -> flotilla.v1.UpgradeStatus
-	5, // 5: flotilla.v1.Upgrades.PrepareLevel:output_type -> flotilla.v1.PrepareLevelResponse
-	4, // [4:6] is the sub-list for method output_type
-	2, // [2:4] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	6, // 2: flotilla.v1.PrepareLevelResponse.clients:type_name -> flotilla.v1.SeenClient
+	0, // 3: flotilla.v1.Upgrades.Upgrade:input_type -> flotilla.v1.UpgradeRequest
+	4, // 4: flotilla.v1.Upgrades.PrepareLevel:input_type -> flotilla.v1.PrepareLevelRequest
+	1, // 5: flotilla.v1.Upgrades.Upgrade:output_type -> flotilla.v1.UpgradeStatus
+	5, // 6: flotilla.v1.Upgrades.PrepareLevel:output_type -> flotilla.v1.PrepareLevelResponse
+	5, // [5:7] is the sub-list for method output_type
+	3, // [3:5] is the sub-list for method input_type
+	3, // [3:3] is the sub-list for extension type_name
+	3, // [3:3] is the sub-list for extension extendee
+	0, // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_upgrade_proto_init() }
@@ -498,6 +550,7 @@ func file_flotilla_v1_upgrade_proto_init() {
 	if File_flotilla_v1_upgrade_proto != nil {
 		return
 	}
+	file_flotilla_v1_access_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
