@@ -3,6 +3,7 @@ package resp
 import (
 	"context"
 	"crypto/rand"
+	"crypto/x509"
 	"encoding/hex"
 	"net"
 	"slices"
@@ -24,7 +25,7 @@ type Access interface {
 	ChangeAccess(context.Context, *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error)
 	GetAccessRecord(context.Context, *flotillav1.GetAccessRecordRequest) (*flotillav1.AccessRecord, error)
 	// SawUnnamed records a client that is logged in as the default user without a password.
-	SawUnnamed(certificateName string, from net.Addr)
+	SawUnnamed(certificate *x509.Certificate, from net.Addr)
 }
 
 const (
@@ -124,7 +125,7 @@ const reportEvery = time.Hour
 func (s *Server) reportDefaultUsers() {
 	for _, c := range s.conns.all() {
 		if c.mailbox.login.reportedAsDefault.Load() {
-			s.options.Access.SawUnnamed(c.certificateName(), c.nc.RemoteAddr())
+			s.options.Access.SawUnnamed(c.certificate(), c.nc.RemoteAddr())
 		}
 	}
 }

@@ -342,7 +342,7 @@ func (j *job) admit() (fault string) {
 	if c.needsDefaultReport && c.server.options.Access != nil {
 		c.needsDefaultReport = false
 		c.mailbox.login.reportedAsDefault.Store(true)
-		c.server.options.Access.SawUnnamed(c.certificateName(), c.nc.RemoteAddr())
+		c.server.options.Access.SawUnnamed(c.certificate(), c.nc.RemoteAddr())
 	}
 	if refusal := c.checkPermission(j.cmd, j.args, c.nextDatabase()); refusal != nil {
 		return refusal.Reply()

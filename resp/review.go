@@ -2,6 +2,7 @@ package resp
 
 import (
 	"crypto/tls"
+	"crypto/x509"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
@@ -17,21 +18,44 @@ type authenticator struct {
 }
 
 // accepts reports whether the credentials are valid for u, which may be nil.
-func (a *authenticator) accepts(t *access.Table, u *access.User, creds credentials) bool {
-	if creds.byCertificate {
-		return u != nil && u.On
+func (c *conn) accepts(t *access.Table, u *access.User, creds credentials) bool {
+	switch {
+	case u == nil || !u.On:
+		return false
+	case creds.byCertificate:
+		return true
+	case u.NoPass && !c.server.passwords.AreRequiredFor(u) && c.isConfinedByCertificate(t, u):
+		return false
 	}
-	return a.passwords.Accepts(t, u, creds.password)
+	return c.server.passwords.Accepts(t, u, creds.password)
 }
 
-// certificateName is the common name in the client's certificate, "" if it presented none.
-func (c *conn) certificateName() string {
+// isConfinedByCertificate reports whether the client would escape the rules of its certificate's user by becoming u.
+func (c *conn) isConfinedByCertificate(t *access.Table, u *access.User) bool {
+	own := t.UserOfCertificate(c.certificate())
+	if own == nil || own.Name == u.Name {
+		return false
+	}
+	return !own.On || !own.Unrestricted()
+}
+
+// certificate returns the client's certificate, or nil if it presented none.
+func (c *conn) certificate() *x509.Certificate {
 	if tlsConn, ok := c.nc.(interface{ ConnectionState() tls.ConnectionState }); ok {
 		if chains := tlsConn.ConnectionState().VerifiedChains; len(chains) > 0 {
-			return chains[0][0].Subject.CommonName
+			return chains[0][0]
 		}
 	}
-	return ""
+	return nil
+}
+
+// implicitLogin returns how the client is logged in without AUTH: as the user of its certificate, or else as the default
+// user.
+func (c *conn) implicitLogin(t *access.Table) (name string, creds credentials) {
+	if u := t.UserOfCertificate(c.certificate()); u != nil && u.Name != access.Default {
+		return u.Name, credentials{byCertificate: true}
+	}
+	return access.Default, credentials{}
 }
 
 // logIn authenticates the connection as the named user, and reports whether the credentials were valid.
@@ -41,7 +65,7 @@ func (c *conn) logIn(name string, creds credentials) bool {
 	defer l.mu.Unlock()
 	t := c.server.users.Table()
 	u := t.User(name)
-	if !c.server.accepts(t, u, creds) {
+	if !c.accepts(t, u, creds) {
 		return false
 	}
 	l.user.Store(u)
@@ -56,19 +80,14 @@ func (c *conn) logIn(name string, creds credentials) bool {
 	return true
 }
 
-// logInImplicitly logs in without AUTH, as the user named in the client's certificate or else as the default user.
+// logInImplicitly logs in without AUTH.
 func (c *conn) logInImplicitly() {
 	l := c.mailbox.login
 	l.mu.Lock()
 	l.user.Store(nil)
 	l.mu.Unlock()
 	c.input.parser.Unauthenticated = true
-	if name := c.certificateName(); name != access.Default && c.server.users.Table().User(name) != nil {
-		c.logIn(name, credentials{byCertificate: true})
-	} else {
-		c.logIn(access.Default, credentials{})
-	}
-	if !c.authenticated() {
+	if !c.logIn(c.implicitLogin(c.server.users.Table())) {
 		c.leaveSeat()
 	}
 }
@@ -82,6 +101,11 @@ func (c *conn) reviewIfChanged() {
 	if t := c.server.users.Table(); t != c.reviewedTable {
 		c.reviewedTable = t
 		c.review(true /* thorough */)
+		// A review may have changed the user, but only the reader may change the seat.
+		if u := c.mailbox.login.user.Load(); u != nil {
+			c.takeSeat(u.Name)
+			c.owner.SetUser(u.Name)
+		}
 	}
 }
 
@@ -97,12 +121,20 @@ func (c *conn) review(thorough bool) {
 	if previousUser == nil {
 		return
 	}
-	u := t.UserOrNobody(previousUser.Name)
+	name := previousUser.Name
+	if l.credentials == (credentials{}) && !l.editing {
+		// The certificate may have got a user since the client connected.
+		name, l.credentials = c.implicitLogin(t)
+	}
+	if name != previousUser.Name {
+		l.reportedAsDefault.Store(false)
+	}
+	u := t.UserOrNobody(name)
 	if l.editing {
 		l.editedUser = u
 		l.deletedSelf = t.User(u.Name) == nil
 	}
-	if u != l.editedUser && !l.deletedSelf && !c.server.accepts(t, u, l.credentials) {
+	if u != l.editedUser && !l.deletedSelf && !c.accepts(t, u, l.credentials) {
 		l.user.Store(access.Nobody(u.Name))
 		c.disconnect()
 		return

@@ -2,6 +2,7 @@ package resp
 
 import (
 	"context"
+	"crypto/x509"
 	"fmt"
 	"net"
 	"slices"
@@ -67,7 +68,7 @@ func (k *fakeUsers) GetAccessRecord(context.Context, *flotillav1.GetAccessRecord
 	return new(flotillav1.AccessRecord), nil
 }
 
-func (k *fakeUsers) SawUnnamed(string, net.Addr) { k.unnamedCount.Add(1) }
+func (k *fakeUsers) SawUnnamed(*x509.Certificate, net.Addr) { k.unnamedCount.Add(1) }
 
 // userRecorder is a model that records the user of each command.
 type userRecorder struct {

@@ -72,7 +72,7 @@ func userMutants() []*mutant {
 		{
 			name:    "login-outlives-password",
 			breaks:  "a connection ends if its credentials are no longer valid",
-			changes: in("resp/review.go", "&& !c.server.accepts(t, u, l.credentials)", "&& false"),
+			changes: in("resp/review.go", "&& !c.accepts(t, u, l.credentials)", "&& false"),
 			killers: append(by("./resp", "TestChangedRightsApplyToOpenConnections"), by("./tests/virtual", "TestRevokedUsersAreRefused")...),
 		},
 		{

@@ -1,6 +1,7 @@
 package access
 
 import (
+	"crypto/x509"
 	"maps"
 	"slices"
 	"strings"
@@ -41,6 +42,18 @@ func (t *Table) User(name string) *User {
 
 // Stored is like User, but returns the user's configured rights even while they are suspended.
 func (t *Table) Stored(name string) *User { return t.byName[name] }
+
+// UserOfCertificate returns the user that a certificate names, or nil. The certificate may be nil. One with the name
+// "default" has a user only after an operator has configured that user.
+func (t *Table) UserOfCertificate(certificate *x509.Certificate) *User {
+	if certificate == nil {
+		return nil
+	}
+	if u := t.User(certificate.Subject.CommonName); u != nil && u.Revision != 0 {
+		return u
+	}
+	return nil
+}
 
 // UserOrNobody is like User, but returns a user without rights instead of nil.
 func (t *Table) UserOrNobody(name string) *User {

@@ -1,6 +1,7 @@
 package guard
 
 import (
+	"crypto/x509"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -74,9 +75,9 @@ func (l *clientList) noteCall(port, name, addr string, needed permission) {
 }
 
 // SawUnnamed records a Redis client that acts as the user "default" without a password.
-func (g *Guard) SawUnnamed(certificateName string, from net.Addr) {
-	if g.options.HasTLS {
-		g.clients.noteCall(portRedis, certificateName, from.String(), needKeys)
+func (g *Guard) SawUnnamed(certificate *x509.Certificate, from net.Addr) {
+	if certificate != nil {
+		g.clients.noteCall(portRedis, certificate.Subject.CommonName, from.String(), needKeys)
 	}
 }
 

@@ -34,8 +34,8 @@ func TestVerdictsOnClients(t *testing.T) {
 	// These clients are admitted for now, so they are recorded.
 	w.call(callFrom(userCert("reader")), v1.KV_Do_FullMethodName, nil)
 	w.call(callFrom(userCert("impostor"), nodeHeaders...), v1.Migration_Pull_FullMethodName, nil)
-	w.SawUnnamed("x", clientAddr)
-	w.SawUnnamed("app", clientAddr)
+	w.SawUnnamed(userCert("x"), clientAddr)
+	w.SawUnnamed(userCert("app"), clientAddr)
 	// These calls need no user.
 	w.call(callFrom(userCert("balancer")), v1.Cluster_GetMap_FullMethodName, nil)
 	w.call(callFrom(serverCert("n1.test")), v1.Migration_Pull_FullMethodName, nil)
@@ -86,7 +86,7 @@ func TestTheRecordOfClientsIsBounded(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		w := newWorldWithUsers(t, false /* enforced */)
 		for i := range clientsMax + 1 {
-			w.SawUnnamed(fmt.Sprint(i), clientAddr)
+			w.SawUnnamed(userCert(fmt.Sprint(i)), clientAddr)
 			time.Sleep(time.Second)
 		}
 		all := w.clientProblems()
