@@ -164,7 +164,8 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	httpLimiter := &openfiles.ConnLimiter{Listener: n.listeners.http, PortName: "HTTP", ConnsMax: limits.HTTP, Logger: n.logger,
 		Refusals: &s.connectionRefusals}
 	pagePasswords := access.HashNodePasswords(n.options.HTTPPassword, n.options.HTTPPasswordTyped)
-	s.http = httpport.Serve(n.security.HTTPListener(httpLimiter), n.metrics.Handler(), n.readiness, httpport.Options{
+	scrapes := n.metrics.Handler(func(r *http.Request) bool { return s.guard.AdmitsToPage(pagePasswords, r) })
+	s.http = httpport.Serve(n.security.HTTPListener(httpLimiter), scrapes, n.readiness, httpport.Options{
 		Pages:     n.newConsole(limits.HTTP),
 		Protect:   func(next http.Handler) http.Handler { return s.guard.ProtectPage(pagePasswords, next) },
 		CheckOpen: n.closures.CheckOpen,
@@ -190,7 +191,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	})
 	n.life.running.Go(func() { n.serveFinder(ctx, hasRestarted) })
 	if n.security.Files != nil {
-		n.life.run(n.security.Files.Watch)
+		n.life.running.Go(func() { n.security.Files.Watch(ctx, s.guard.IsNodeCertificate) })
 		n.life.running.Go(func() {
 			n.security.WatchTrust(ctx, security.Peers{Map: n.view.Map, Alive: n.transport.Alive, DialOptions: n.dialOptions}, n.logger)
 		})

@@ -15,8 +15,9 @@
 //     last ones were invalid. [Files.Watch] checks them too, so that a mistake shows before a client connects.
 //   - The CA file may have revocation lists. Both ends of a handshake refuse a certificate that a list names, or whose
 //     intermediate CA it names. An outdated list still applies; [Files.ListWarning] reports it.
-//   - If new files revoke the certificate of an established connection, that connection is closed. Established
-//     connections are not checked for anything else.
+//   - If new files revoke the certificate of an established connection, that connection is closed.
+//   - [Files.Watch] closes a client's connection once its certificate has expired, or its CA has left the CA file. It
+//     does not close links between nodes.
 //   - The caller has to limit the duration of a handshake.
 //
 // # Who has to show a certificate

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"log/slog"
 	"net"
@@ -209,12 +210,17 @@ func (f *Files) ListWarning() string { return f.latest().listWarning(f.now()) }
 // Changes returns how often new files have come into use.
 func (f *Files) Changes() uint64 { return f.changes.Load() }
 
-// Watch checks the files regularly until ctx is done, and logs a warning before they expire.
-func (f *Files) Watch(ctx context.Context) {
+// Watch checks the files regularly until ctx is done, and logs a warning before they expire. It closes the connections
+// of clients that a handshake would now refuse. isNode tells which callers of the gRPC port are no clients.
+func (f *Files) Watch(ctx context.Context, isNode func(*x509.Certificate) bool) {
 	ticker := time.NewTicker(watchInterval)
 	defer ticker.Stop()
 	for {
-		f.warn(f.latest())
+		s := f.latest()
+		f.warn(s)
+		if closed := f.peers.closeUntrusted(s, f.now(), isNode); closed > 0 {
+			f.logger.Warn("closed connections whose certificates have expired, or whose CA is no longer trusted", "connections", closed)
+		}
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
@@ -275,7 +281,7 @@ const (
 func (f *Files) OptionalClientCertConfig(protocols []string) *tls.Config {
 	c := f.ServerConfig(ClientCertRequired)
 	c.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		config := f.mutualConfig(hello.Conn)
+		config := f.mutualConfig(hello.Conn, peerClient)
 		config.ClientAuth = tls.VerifyClientCertIfGiven
 		config.NextProtos = protocols
 		return config, nil
@@ -284,14 +290,15 @@ func (f *Files) OptionalClientCertConfig(protocols []string) *tls.Config {
 }
 
 // ClientConfig returns the TLS configuration for a client other than gRPC's. It keeps the present certificate and CAs.
-func (f *Files) ClientConfig() *tls.Config { return f.mutualConfig(nil) }
+func (f *Files) ClientConfig() *tls.Config { return f.mutualConfig(nil, peerServer) }
 
 // mutualConfig returns a new configuration that requires certificates from both ends, and refuses revoked ones. It is for
-// one handshake on raw, which is closed if the peer's certificate is revoked later. If raw is nil, it is for any number.
-func (f *Files) mutualConfig(raw net.Conn) *tls.Config {
-	config := f.latest().mutual.Clone()
+// one handshake on raw, which is closed if the peer loses its trust later. If raw is nil, it is for any number.
+func (f *Files) mutualConfig(raw net.Conn, kind peerKind) *tls.Config {
+	s := f.latest()
+	config := s.mutual.Clone()
 	// A tls.Conn keeps its configuration, and so keeps p in the list of peers.
-	p := &peer{conn: raw}
+	p := &peer{kind: kind, conn: raw, verifiedBy: s}
 	config.VerifyConnection = func(state tls.ConnectionState) error {
 		return f.peers.admit(p, state.VerifiedChains)
 	}
@@ -305,7 +312,7 @@ func (f *Files) ServerConfig(clients ClientCertificates) *tls.Config {
 		SessionTicketsDisabled: true,
 		GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 			if clients == ClientCertRequired {
-				return f.mutualConfig(hello.Conn), nil
+				return f.mutualConfig(hello.Conn, peerClient), nil
 			}
 			return f.latest().serverOnly, nil
 		},

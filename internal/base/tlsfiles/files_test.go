@@ -431,7 +431,7 @@ func TestWatchChecksTheFilesUntilItsContextEnds(t *testing.T) {
 		w.now = time.Now // This is the bubble's virtual time.
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		go w.Watch(ctx)
+		go w.Watch(ctx, func(*x509.Certificate) bool { return false })
 		synctest.Wait()
 		next := w.ca.Node(t, host)
 		w.paths.Write(t, next, w.ca)

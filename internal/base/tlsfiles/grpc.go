@@ -20,7 +20,7 @@ type grpcCredentials struct{ files *Files }
 
 // ClientHandshake does the client's part of a handshake. ctx limits its duration.
 func (c grpcCredentials) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	conn, info, err := credentials.NewTLS(c.files.mutualConfig(raw)).ClientHandshake(ctx, authority, raw)
+	conn, info, err := credentials.NewTLS(c.files.mutualConfig(raw, peerServer)).ClientHandshake(ctx, authority, raw)
 	c.files.outgoingFailures.record("TLS handshake with a node failed", authority, err)
 	if err != nil {
 		return nil, nil, err
@@ -31,7 +31,7 @@ func (c grpcCredentials) ClientHandshake(ctx context.Context, authority string, 
 // ServerHandshake does the server's part of a handshake. The deadline that gRPC has set on raw
 // limits its duration.
 func (c grpcCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	conn, info, err := credentials.NewTLS(c.files.mutualConfig(raw)).ServerHandshake(raw)
+	conn, info, err := credentials.NewTLS(c.files.mutualConfig(raw, peerCaller)).ServerHandshake(raw)
 	c.files.incomingFailures.record("TLS handshake refused", raw.RemoteAddr().String(), err)
 	return conn, info, err
 }

@@ -5,17 +5,48 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"time"
 	"weak"
 )
 
-// peer is the other end of a connection. Its fields do not change after peerList.admit.
+// peerKind says what the other end of a connection can be.
+type peerKind uint8
+
+const (
+	// peerServer is a server that this process has called.
+	peerServer peerKind = iota
+	// peerClient is a client of a port that nodes do not call.
+	peerClient
+	// peerCaller is a client or a node that has called the gRPC port.
+	peerCaller
+)
+
+// peer is the other end of a connection.
 type peer struct {
+	kind peerKind
 	// conn is the connection below TLS, or nil if that is unknown. Closing it does not wait for the peer.
-	conn   net.Conn
+	conn net.Conn
+	// chains does not change after peerList.admit.
 	chains [][]*x509.Certificate
+
+	// The files verifiedBy trust the peer until trustedUntil. After peerList.admit, only Files.Watch uses these fields.
+	verifiedBy   *fileSet
+	trustedUntil time.Time
 }
 
-// peerList applies the latest revocation lists to handshakes, and to the connections that are already open.
+// isTrusted reports whether the peer would pass a new handshake, apart from revocations.
+func (p *peer) isTrusted(s *fileSet, now time.Time) bool {
+	if p.verifiedBy == s && !now.After(p.trustedUntil) {
+		return true
+	}
+	// The files may have a renewed certificate of the same CA, so the old chains do not decide.
+	chains, err := p.chains[0][0].Verify(x509.VerifyOptions{Roots: s.mutual.ClientCAs, Intermediates: poolOf(slices.Concat(p.chains...)),
+		CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
+	p.verifiedBy, p.trustedUntil = s, expiry(chains)
+	return err == nil
+}
+
+// peerList applies the latest files to handshakes, and to the connections that are already open.
 type peerList struct {
 	// mu guards the following fields. So either a handshake sees a new list, or the new list finds its connection.
 	mu      sync.Mutex
@@ -35,7 +66,7 @@ func (l *peerList) admit(p *peer, chains [][]*x509.Certificate) error {
 	if p.conn == nil || len(chains) == 0 {
 		return nil
 	}
-	p.chains = chains
+	p.chains, p.trustedUntil = chains, expiry(chains)
 	if len(l.admitted) == cap(l.admitted) {
 		l.admitted = slices.DeleteFunc(l.admitted, func(w weak.Pointer[peer]) bool { return w.Value() == nil })
 		// With room for as many again, the cost of this sweep is constant for each handshake.
@@ -55,10 +86,28 @@ func (l *peerList) setRevocations(revoked *revocations) {
 // closeRevoked closes the connections of revoked peers, and returns how many were open.
 func (l *peerList) closeRevoked() (closed int) {
 	l.mu.Lock()
-	revoked, admitted := l.revoked, slices.Clone(l.admitted)
+	revoked := l.revoked
+	l.mu.Unlock()
+	return l.closeIf(func(p *peer) bool { return revoked.check(p.chains) != nil })
+}
+
+// closeUntrusted closes the connections of clients whose certificates have expired or have lost their CA, and returns
+// how many were open. Links between nodes stay, because an expiry would otherwise stop the cluster.
+func (l *peerList) closeUntrusted(s *fileSet, now time.Time, isNode func(*x509.Certificate) bool) (closed int) {
+	return l.closeIf(func(p *peer) bool {
+		if p.kind == peerServer || p.isTrusted(s, now) {
+			return false
+		}
+		return p.kind == peerClient || !isNode(p.chains[0][0])
+	})
+}
+
+func (l *peerList) closeIf(mustClose func(*peer) bool) (closed int) {
+	l.mu.Lock()
+	admitted := slices.Clone(l.admitted)
 	l.mu.Unlock()
 	for _, w := range admitted {
-		if p := w.Value(); p != nil && revoked.check(p.chains) != nil && p.conn.Close() == nil {
+		if p := w.Value(); p != nil && mustClose(p) && p.conn.Close() == nil {
 			closed++
 		}
 	}

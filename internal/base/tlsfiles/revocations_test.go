@@ -181,7 +181,7 @@ func TestTheListOfPeersForgetsEndedConnections(t *testing.T) {
 		if i%100 == 0 {
 			runtime.GC()
 		}
-		if err := w.mutualConfig(new(net.TCPConn)).VerifyConnection(tls.ConnectionState{VerifiedChains: chains}); err != nil {
+		if err := w.mutualConfig(new(net.TCPConn), peerClient).VerifyConnection(tls.ConnectionState{VerifiedChains: chains}); err != nil {
 			t.Fatal(err)
 		}
 	}

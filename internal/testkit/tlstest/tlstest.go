@@ -88,7 +88,15 @@ type Pair struct{ Cert, Key []byte }
 // Node issues a certificate for a node that others reach at the given hosts.
 func (ca *CA) Node(t testing.TB, hosts ...string) Pair {
 	t.Helper()
+	return ca.NodeWith(t, func(*x509.Certificate) {}, hosts...)
+}
+
+// NodeWith is like Node. The given function may modify the certificate before it is signed.
+func (ca *CA) NodeWith(t testing.TB, adjust func(*x509.Certificate), hosts ...string) Pair {
+	t.Helper()
 	return ca.Issue(t, func(c *x509.Certificate) {
+		defer adjust(c)
+		c.Subject.CommonName = "node"
 		c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
 		for _, host := range hosts {
 			if ip := net.ParseIP(host); ip != nil {

@@ -120,6 +120,12 @@ func (c *caller) isNode(m *shardmap.Map) bool {
 	return slices.ContainsFunc(m.Nodes, func(n shardmap.Node) bool { return c.certMatchesHost(n.Addr) }) || slices.ContainsFunc(c.guard.options.MovedAddresses(m), c.certMatchesHost)
 }
 
+// IsNodeCertificate reports whether a certificate is that of a node of the cluster.
+func (g *Guard) IsNodeCertificate(certificate *x509.Certificate) bool {
+	c := &caller{guard: g, certificate: certificate, claimsNode: true}
+	return c.identity().isNode
+}
+
 // isServer reports whether the caller's certificate is usable as a server certificate.
 func (c *caller) isServer() bool { return access.IsServerCertificate(c.certificate) }
 

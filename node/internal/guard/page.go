@@ -72,6 +72,12 @@ func (g *Guard) ProtectPage(passwords []access.Password, next http.Handler) http
 	})
 }
 
+// AdmitsToPage reports whether ProtectPage would admit a request. It records no refusal.
+func (g *Guard) AdmitsToPage(passwords []access.Password, r *http.Request) bool {
+	_, refusal := authenticateVisitor(g.options.Users.Table(), passwords, r)
+	return refusal == nil
+}
+
 func authenticateVisitor(t *access.Table, passwords []access.Password, r *http.Request) (Visitor, *access.Refusal) {
 	name, text, _ := r.BasicAuth()
 	password := access.Hash([]byte(text))

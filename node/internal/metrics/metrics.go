@@ -17,6 +17,8 @@ import (
 // thousands of groups.
 type Metrics struct {
 	registry *prometheus.Registry
+	// byUser and userSums have the metrics of users, with and without their names. A scrape gets one of them.
+	byUser, userSums *prometheus.Registry
 	// syncs counts the syncs of the log, and slowSyncs those that took longer than concern.SlowSync.
 	syncs, slowSyncs atomic.Uint64
 
@@ -34,7 +36,7 @@ func latencyBuckets() []float64 { return prometheus.ExponentialBuckets(50e-6, 2,
 
 // New returns the metrics of the process, and those that arrive as events.
 func New() *Metrics {
-	m := &Metrics{registry: prometheus.NewRegistry()}
+	m := &Metrics{registry: prometheus.NewRegistry(), byUser: prometheus.NewRegistry(), userSums: prometheus.NewRegistry()}
 	histogram := func(name, help string) prometheus.Histogram {
 		h := prometheus.NewHistogram(prometheus.HistogramOpts{Namespace: "flotilla", Name: name, Help: help, Buckets: latencyBuckets()})
 		m.registry.MustRegister(h)
@@ -86,11 +88,19 @@ func (m *Metrics) Syncs() (all, slow uint64) { return m.syncs.Load(), m.slowSync
 func (m *Metrics) MovePaused(d time.Duration) { m.movePauseSeconds.Observe(d.Seconds()) }
 
 // Gatherer returns the source of all current values.
-func (m *Metrics) Gatherer() prometheus.Gatherer { return m.registry }
+func (m *Metrics) Gatherer() prometheus.Gatherer { return prometheus.Gatherers{m.registry, m.byUser} }
 
-// Handler returns the handler of /metrics.
-func (m *Metrics) Handler() http.Handler {
-	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{})
+// Handler returns the handler of /metrics. A request that may not see the names of users gets the sums over all users.
+func (m *Metrics) Handler(maySeeUsers func(*http.Request) bool) http.Handler {
+	named := promhttp.HandlerFor(m.Gatherer(), promhttp.HandlerOpts{})
+	summed := promhttp.HandlerFor(prometheus.Gatherers{m.registry, m.userSums}, promhttp.HandlerOpts{})
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if maySeeUsers(r) {
+			named.ServeHTTP(w, r)
+		} else {
+			summed.ServeHTTP(w, r)
+		}
+	})
 }
 
 // gaugeFunc adds a gauge whose value is read at each scrape.

@@ -5,6 +5,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit/userlimit"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 )
 
@@ -16,7 +17,9 @@ func (m *Metrics) ExportTLS(expires func() time.Time) {
 
 // ExportAccess exports what the users do, and the refusals in their log.
 func (m *Metrics) ExportAccess(users *access.Users) {
-	m.registry.MustRegister(userCollector{access.LimiterOf(users)})
+	limiter := access.LimiterOf(users)
+	m.byUser.MustRegister(userCollector{limiter.Usage})
+	m.userSums.MustRegister(userCollector{func() map[string]userlimit.Usage { return map[string]userlimit.Usage{"all users": limiter.Total()} }})
 	for reason := range users.Log.Counts() {
 		m.registry.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Namespace: "flotilla", Name: "access_refusals_total", ConstLabels: prometheus.Labels{"reason": reason.String()},

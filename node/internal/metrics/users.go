@@ -7,7 +7,9 @@ import (
 )
 
 // userCollector exports what each user does. The limiter bounds the number of users that it names.
-type userCollector struct{ limiter *userlimit.Limiter }
+type userCollector struct {
+	usage func() map[string]userlimit.Usage
+}
 
 // Describe implements prometheus.Collector.
 func (c userCollector) Describe(descs chan<- *prometheus.Desc) {
@@ -16,7 +18,7 @@ func (c userCollector) Describe(descs chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (c userCollector) Collect(metrics chan<- prometheus.Metric) {
-	usage := c.limiter.Usage()
+	usage := c.usage()
 	export := func(kind prometheus.ValueType, name, help string, value func(userlimit.Usage) float64) {
 		desc := prometheus.NewDesc("flotilla_user_"+name, help, []string{"user"}, nil)
 		for user, u := range usage {

@@ -29,6 +29,8 @@ type Limiter struct {
 	// ownTallies is the number of users that have a tally of their own. The rest share otherTally.
 	ownTallies int
 	otherTally tally
+	// deleted has the counts of the deleted users that had a tally of their own.
+	deleted Usage
 }
 
 // user is the state of one user.

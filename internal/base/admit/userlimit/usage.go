@@ -51,7 +51,7 @@ func (u *user) chooseTally() {
 func (u *user) dropTally() {
 	if u.hasOwnTally() {
 		u.limiter.ownTallies--
-		u.tally.Store(&u.limiter.otherTally)
+		u.limiter.deleted.add(u.tally.Swap(&u.limiter.otherTally).usage(Limits{}, 0 /* connections */))
 	}
 }
 
@@ -59,6 +59,30 @@ func (u *user) dropTally() {
 func (l *Limiter) Usage() map[string]Usage {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	return l.usageByName()
+}
+
+// Total returns the sum over all users. It includes the deleted ones, so that its counts never fall.
+func (l *Limiter) Total() Usage {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	total := l.deleted
+	for _, u := range l.usageByName() {
+		total.add(u)
+	}
+	return total
+}
+
+func (u *Usage) add(other Usage) {
+	u.Connections += other.Connections
+	u.Commands += other.Commands
+	u.RefusedCommands += other.RefusedCommands
+	u.RefusedConnections += other.RefusedConnections
+	u.Waited += other.Waited
+}
+
+// usageByName implements Usage. The caller must hold l.mu.
+func (l *Limiter) usageByName() map[string]Usage {
 	byName := make(map[string]Usage, l.ownTallies+1)
 	otherConnections := 0
 	for name, u := range l.users {
