@@ -7,7 +7,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -52,19 +51,6 @@ func eachFile(t *testing.T, pattern string, visit func(path string) error) {
 	if err != nil || len(paths) == 0 {
 		t.Fatalf("%d files match %s: %v", len(paths), pattern, err)
 	}
-}
-
-// TestARestoreNamesTheLaterWritesOfAnArchive checks that restoring the last backup warns of later archived writes, and
-// prints a value of --at that includes them.
-func TestARestoreNamesTheLaterWritesOfAnArchive(t *testing.T) {
-	withCluster(t, func(t *testing.T, c testCluster) {
-		dir := c.createWithBackup()
-		c.mustRun("put new 2")
-		c.runArchive(dir)
-		c.expect("backup verify "+dir, exitOK, "the archive continues")
-		printed := c.startAnother().expect("backup restore "+dir, exitOK, "the archive continues")
-		c.startAnother().expect("backup restore "+dir+regexp.MustCompile(` --at \S+Z`).FindString(printed), exitOK, "2 keys")
-	})
 }
 
 func TestVerifyAllNoticesMissingRecords(t *testing.T) {

@@ -106,8 +106,7 @@ func TestQuestionsOnATerminal(t *testing.T) {
 			line, typed string
 			want        int
 		}{
-			{"backup restore " + dir, "", exitFailed},
-			{"backup restore " + dir, "y", exitOK},
+			{"backup restore " + dir, "no", exitOK},
 			{"backup create --take-over " + dir, "no", exitFailed},
 			{"backup create " + dir, "yes", exitFailed},
 			{"backup create --take-over " + dir, " Yes", exitOK},

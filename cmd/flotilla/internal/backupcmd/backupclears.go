@@ -19,28 +19,47 @@ import (
 // FLUSHALL to all nodes, and each node records its own time.
 const sameMistakeMax = time.Minute
 
-// warnOfEarlierClear warns if the cluster had begun to clear some of the selected keys shortly before the moment that is
-// restored. A restore needs no right to list events, so it continues if that fails.
-func warnOfEarlierClear(c *cobra.Command, operator *admin.Client, cluster backup.Cluster, p *backup.Plan, keys *backup.KeySelection) error {
+// checkEarlierClears looks for a clear of selected keys that the restored moment already includes. Only the cluster that
+// made the backup knows of it.
+//
+// lastBackup is not nil if the moment is the end of an archive, which nobody has chosen. Any clear since that backup then
+// refuses the restore, because it is probably what the operator wants to undo. A chosen time gets only a warning.
+func checkEarlierClears(c *cobra.Command, operator *admin.Client, cluster backup.Cluster, p *backup.Plan, lastBackup *backup.Record,
+	r *backup.LiveRestore) error {
 	m, err := cluster.Map(c.Context())
 	if err != nil || m.ClusterID != p.ClusterID {
 		return err
 	}
 	response, err := admin.Call(rights.Optional(c.Context()), operator, flotillav1.ClusterClient.ListEvents, new(flotillav1.ListEventsRequest))
-	if err != nil {
+	cut := time.UnixMilli(p.Cut)
+	switch {
+	case err != nil && lastBackup != nil:
+		return fmt.Errorf("nothing was restored: pass --at or --backup, because it is unknown whether the archive ends after a clear: %w", err)
+	case err != nil:
+		// A restore needs no right to list events.
 		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: cannot check whether keys were cleared just before the time that is restored: %v\n", err)
-		return nil
-	}
-	if e := firstClearBefore(response.Events, time.UnixMilli(p.Cut), keys); e != nil {
+	case lastBackup != nil:
+		if e := firstClearBetween(response.Events, lastBackup.Time(), cut, &r.Keys); e != nil {
+			return fmt.Errorf("nothing was restored: the archive ends after a clear (event %d, %s: %s), so choose a time. "+
+				"To undo the clear, pass --at %s", e.Id, e.Subject, report.ReasonText(e), e.Time)
+		}
+	default:
+		e := firstClearBetween(response.Events, cut.Add(-sameMistakeMax), cut, &r.Keys)
+		if e == nil {
+			return nil
+		}
 		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: a clear began before the time that is restored (event %d, %s: %s), so its keys may not return. "+
 			"To undo it too, use --at %s, or an earlier backup\n", e.Id, e.Subject, report.ReasonText(e), e.Time)
+		if !r.DryRun {
+			return cli.Confirm(c, "The restore may lack the keys of that clear.")
+		}
 	}
 	return nil
 }
 
-// firstClearBefore returns the earliest clear of selected keys that began before cut, and had a request in the
-// sameMistakeMax before it or later. It returns nil if there is none.
-func firstClearBefore(events []*flotillav1.Event, cut time.Time, keys *backup.KeySelection) *flotillav1.Event {
+// firstClearBetween returns the earliest clear of selected keys that began before cut, and had a request at the time since
+// or later. It returns nil if there is none.
+func firstClearBetween(events []*flotillav1.Event, since, cut time.Time, keys *backup.KeySelection) *flotillav1.Event {
 	cli.SortClears(events)
 	for _, e := range events {
 		began, err := time.Parse(time.RFC3339, e.Time)
@@ -51,7 +70,7 @@ func firstClearBefore(events []*flotillav1.Event, cut time.Time, keys *backup.Ke
 		if err != nil {
 			last = began
 		}
-		if cut.Sub(last) <= sameMistakeMax && keys.MayOverlap(clearwire.DecodeRange(e.Cleared)) {
+		if !last.Before(since) && keys.MayOverlap(clearwire.DecodeRange(e.Cleared)) {
 			return e
 		}
 	}

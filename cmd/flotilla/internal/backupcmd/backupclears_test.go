@@ -36,7 +36,7 @@ func TestWhichClearsPrecedeARestore(t *testing.T) {
 		if test.last != 0 {
 			e.LastRequest = clears.TimeText(cut.Add(test.last).UnixMilli())
 		}
-		if got := firstClearBefore([]*flotillav1.Event{{}, e}, cut, &backup.KeySelection{Prefix: "user:"}) != nil; got != test.want {
+		if got := firstClearBetween([]*flotillav1.Event{{}, e}, cut.Add(-sameMistakeMax), cut, &backup.KeySelection{Prefix: "user:"}) != nil; got != test.want {
 			t.Errorf("%+v: got %v", test, got)
 		}
 	}

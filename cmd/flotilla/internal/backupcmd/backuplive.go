@@ -38,12 +38,6 @@ func (f *liveRestoreFlags) parse(c *cobra.Command) (isLive bool, err error) {
 	case f.Keys.Database < 0 || f.Keys.Database >= client.Databases:
 		return false, cli.Usagef("--database %d: want 0 to %d", f.Keys.Database, client.Databases-1)
 	}
-	for _, name := range []string{"at", "backup"} {
-		// An empty variable in a script would select the last backup, whose values no later restore could replace.
-		if flag := c.Flags().Lookup(name); f.KeepExisting && flag.Changed && flag.Value.String() == "" {
-			return false, cli.Usagef("--%s is empty: give it a value, or leave it out", name)
-		}
-	}
 	if c.Flags().Changed("shards") {
 		if f.Keys.Shards, err = shardlist.Parse(f.shardsText); err != nil {
 			return false, cli.Usagef("--shards %v", err)

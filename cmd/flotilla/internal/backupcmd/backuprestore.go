@@ -5,10 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"math"
-	"slices"
-	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -20,178 +16,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/ops/backupjob"
-	"github.com/flotilla-kv/flotilla/internal/ops/importer"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
-	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
-
-// RestorePoint holds the flags that select a backup, or a time in an archive.
-type RestorePoint struct {
-	name       string
-	timeText   string
-	occurrence int
-	clusterID  string
-	TempDir    string
-
-	// omitsArchive is true if the restore leaves out archived writes: the method plan has chosen the last backup by
-	// default, and an archive continues after that backup.
-	omitsArchive bool
-	// usersRecords has the users that belong to the restore. The method Find sets it.
-	usersRecords backup.UsersRecords
-}
-
-func (m *RestorePoint) addFlags(c *cobra.Command) {
-	c.Flags().StringVar(&m.name, "backup", "", "`NAME` of the backup, see flotilla backup list (default: the last one)")
-	c.Flags().StringVar(&m.timeText, "at", "", "go back to this `TIME`, such as 2026-12-20T14:03:07Z. It must be covered by an archive")
-	c.Flags().IntVar(&m.occurrence, "occurrence", 0, "if --at is ambiguous because clocks were wrong, restore the `N`th match. Without it, the command lists them")
-	c.Flags().StringVar(&m.clusterID, "cluster", "", "`ID` of the cluster, if several have stored backups there (default: the one that owns the location)")
-	c.Flags().StringVar(&m.TempDir, "temp", "", "`DIR` for temporary files, about as large as the data (default: the system's)")
-}
-
-// check returns an error if the flags are wrong, whatever the location has.
-func (m *RestorePoint) check() error {
-	if m.name != "" && m.timeText != "" {
-		return cli.Usagef("--backup and --at cannot be used together")
-	}
-	lacksTime := m.occurrence > 0 && m.timeText == ""
-	if m.occurrence < 0 || lacksTime {
-		return cli.Usagef("--occurrence %d: want 1 or more, with --at", m.occurrence)
-	}
-	if m.timeText == "" {
-		return nil
-	}
-	_, err := m.parseTime()
-	return err
-}
-
-func (m *RestorePoint) parseTime() (time.Time, error) {
-	t, err := time.Parse(time.RFC3339, m.timeText)
-	if err != nil {
-		return t, cli.Usagef("--at %q: want a time with its zone, such as 2026-12-20T14:03:07Z", m.timeText)
-	}
-	return t, nil
-}
-
-// plan selects the records that are needed for the restore. owner is the ID of the cluster that owns the location.
-// Warnings go to stderr.
-func (m *RestorePoint) plan(records []*backup.Record, owner string, stderr io.Writer) (name string, p *backup.Plan, err error) {
-	if err := m.check(); err != nil {
-		return "", nil, err
-	}
-	if m.clusterID != "" {
-		records = backup.RecordsOf(m.clusterID, records)
-		if len(records) == 0 {
-			return "", nil, fmt.Errorf("cluster %q has no backups here: see flotilla backup list", m.clusterID)
-		}
-	}
-	if m.timeText != "" {
-		return m.planAt(records, owner, stderr)
-	}
-	if m.name == "" {
-		records, err = backup.RecordsOfOwnerAt(records, owner, math.MaxInt64)
-		if err != nil {
-			return "", nil, err
-		}
-	}
-	for _, r := range slices.Backward(records) {
-		if r.IsWhole() && (r.Name == m.name || m.name == "") {
-			m.omitsArchive = m.name == "" && warnOfArchive(stderr, records, r)
-			p, err = backup.PlanForMoment([]*backup.Record{r}, r.Cut)
-			return r.Name, p, err
-		}
-	}
-	if m.name == "" {
-		return "", nil, errors.New("there is no backup")
-	}
-	return "", nil, fmt.Errorf("there is no backup %q: see flotilla backup list", m.name)
-}
-
-// warnOfArchive prints a warning if the archive continues after the last backup, and reports whether it did. All
-// records must belong to one cluster.
-func warnOfArchive(stderr io.Writer, records []*backup.Record, last *backup.Record) bool {
-	spans, periods := backup.Spans(records), backup.Periods(records)
-	if len(spans) == 0 || len(periods) == 0 || spans[len(spans)-1].To <= last.Cut {
-		return false
-	}
-	archivedSince := time.Duration(spans[len(spans)-1].To-last.Cut) * time.Millisecond
-	fmt.Fprintf(stderr, "flotilla: warning: the archive continues for %v after backup %s. To include these writes, add --at %s\n",
-		archivedSince, last.Name, backup.TimeText(periods[len(periods)-1].To))
-	return true
-}
-
-// planAt implements the method plan for --at. If the clocks showed that time more than once, the returned name identifies the
-// occurrence.
-func (m *RestorePoint) planAt(records []*backup.Record, owner string, stderr io.Writer) (name string, p *backup.Plan, err error) {
-	restoreTime, err := m.parseTime()
-	if err != nil {
-		return "", nil, err
-	}
-	records, err = backup.RecordsOfOwnerAt(records, owner, restoreTime.UnixMilli())
-	if err != nil {
-		return "", nil, err
-	}
-	p, choice, err := backup.PlanForWallTime(records, restoreTime.UnixMilli(), m.occurrence)
-	if err != nil {
-		return "", nil, err
-	}
-	name = restoreTime.UTC().Format(time.RFC3339Nano)
-	if !choice.IsPlain(restoreTime.UnixMilli()) {
-		fmt.Fprintf(stderr, "going back to %v\n", choice)
-	}
-	if choice.Moment != restoreTime.UnixMilli() {
-		name += "-" + strconv.FormatInt(choice.Moment, 36)
-	}
-	return name, p, nil
-}
-
-// confirm asks whether a restore may leave out the writes of an archive. Call it after all checks that need no data.
-func (m *RestorePoint) confirm(c *cobra.Command, isDryRun bool) error {
-	if !m.omitsArchive || isDryRun {
-		return nil
-	}
-	return cli.Confirm(c, "The writes after this backup will not be restored.")
-}
-
-// Find reads the records at a location, and calls the method plan.
-func (m *RestorePoint) Find(ctx context.Context, repo *repository.Repository, stderr io.Writer) (name string, p *backup.Plan, err error) {
-	records, err := backup.LoadRecords(ctx, repo)
-	if err != nil {
-		return "", nil, err
-	}
-	owner, err := repo.Owner(ctx)
-	if err != nil {
-		return "", nil, err
-	}
-	if name, p, err = m.plan(records, owner, stderr); err != nil {
-		return "", nil, err
-	}
-	m.usersRecords = backup.FindUsers(records, p.ClusterID, owner)
-	return name, p, nil
-}
-
-// Rebuild reconstructs the cluster's data in a temporary directory, and passes it to the function use. It shows the
-// progress on out.
-func (m *RestorePoint) Rebuild(ctx context.Context, repo *repository.Repository, name string, p *backup.Plan, out io.Writer, use func(*backup.RebuiltCluster) error) error {
-	dir, remove, err := backupjob.TempDir(m.TempDir)
-	if err != nil {
-		return err
-	}
-	defer remove()
-	return rebuildIn(ctx, dir, repo, name, p, out, use)
-}
-
-// rebuildIn is like Rebuild, but uses dir for the temporary files.
-func rebuildIn(ctx context.Context, dir string, repo *repository.Repository, name string, p *backup.Plan, out io.Writer, use func(*backup.RebuiltCluster) error) error {
-	readStage := beginStage(out, "read")
-	defer readStage.end()
-	rebuilt, err := backup.Rebuild(ctx, repo, name, p, dir, readStage.progress)
-	readStage.end()
-	if err != nil {
-		return err
-	}
-	return errors.Join(use(rebuilt), rebuilt.Close())
-}
 
 func newBackupRestoreCommand(g *cli.Globals) *cobra.Command {
 	var (
@@ -207,12 +34,11 @@ func newBackupRestoreCommand(g *cli.Globals) *cobra.Command {
 		Long: `Write a backup into a cluster without keys. It can have any number of nodes,
 groups and shards. Expiries keep their time.
 
-By default the command restores the last backup. If an archive continues after it,
-the command prints the value of --at that includes these writes.
+By default the command restores the newest time that a backup or the archive covers.
 
 Until all keys are there and have been compared with the backup, the cluster does
 not serve clients. If the command is interrupted, run it again with the same flags:
-it continues.
+it continues with the time that it chose first.
 
 With --users the cluster gets the users that it lacks before it opens, and enforces
 rights if the old one did. They are the newest users at LOCATION, whichever time you
@@ -224,7 +50,10 @@ purpose return too. The keys of locks, owners and partitioned workers are left o
 
 With --prefix, --database or --shards only some keys are written, and the cluster keeps
 serving. If it has such keys that are not as in the backup, the command refuses and
-writes nothing, unless you add --keep-existing.`,
+writes nothing, unless you add --keep-existing.
+
+If an archive continues after the last backup, these restores into a cluster that
+serves need --at or --backup.`,
 		Example: `  flotilla backup restore /mnt/backups
   flotilla backup restore /mnt/backups --at 2026-12-20T14:03:07Z
   flotilla backup restore /mnt/backups --keep-existing --prefix user: --dry-run
@@ -234,7 +63,7 @@ writes nothing, unless you add --keep-existing.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			ctx := c.Context()
 			isLive, err := live.parse(c)
-			if err = cmp.Or(err, point.check()); err != nil {
+			if err = cmp.Or(err, point.check(c)); err != nil {
 				return err
 			}
 			if isLive && users.installs {
@@ -250,23 +79,25 @@ writes nothing, unless you add --keep-existing.`,
 				return err
 			}
 			defer nodes.Close()
+			point.isPartial = isLive
+			if !isLive {
+				if err := point.findInterrupted(ctx, nodes); err != nil {
+					return err
+				}
+			}
 			name, p, err := point.Find(ctx, repo, c.ErrOrStderr())
 			if err != nil {
 				return err
-			}
-			if err := warnOfEarlierClear(c, &g.Cluster, nodes, p, &live.Keys); err != nil {
-				return err
-			}
-			if point.omitsArchive && live.KeepExisting {
-				fmt.Fprintln(c.ErrOrStderr(), "To undo a delete, use the time before it instead: see flotilla events --people")
 			}
 			if isLive {
 				if err := live.checkCluster(c, nodes); err != nil {
 					return err
 				}
-				if err := point.confirm(c, live.DryRun); err != nil {
-					return err
-				}
+			}
+			if err := checkEarlierClears(c, &g.Cluster, nodes, p, point.lastBackup, &live.LiveRestore); err != nil {
+				return err
+			}
+			if isLive {
 				err := point.Rebuild(ctx, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
 					b.RaiseRevisions(int64(bump))
 					return live.restore(c, b, nodes)
@@ -342,10 +173,7 @@ func restoreAll(c *cobra.Command, point *RestorePoint, repo *repository.Reposito
 		fmt.Fprintf(c.OutOrStdout(), "restored backup %s: an earlier attempt had written all keys, and the cluster now serves them\n", name)
 		return nil
 	}
-	if err := point.confirm(c, false /* isDryRun */); err != nil {
-		return err
-	}
-	return rebuildIn(ctx, dir, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
+	return point.rebuildIn(ctx, dir, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
 		b.RaiseRevisions(int64(bump))
 		var warning string
 		b.BeforeOpening = func(ctx context.Context, m *shardmap.Map) {
@@ -398,56 +226,4 @@ func warnOfBrokenKeys(c *cobra.Command, b *backup.RebuiltCluster, selection *bac
 
 func restoredText(name string, contents backup.Contents, began time.Time) string {
 	return fmt.Sprintf("restored backup %s: %d keys, %s in %v", name, contents.Keys, bytesize.Text(contents.Bytes), time.Since(began).Round(100*time.Millisecond))
-}
-
-func newBackupAbandonCommand(g *cli.Globals) *cobra.Command {
-	var (
-		acceptLoss bool
-		location   locationFlags
-		archive    string
-		redis      cli.RedisFlags
-	)
-	command := &cobra.Command{
-		Use:   "abandon NAME",
-		Short: "Give up an interrupted restore, an import or a standby, and delete its keys",
-		Long: `End a restore that was interrupted, if you do not want to repeat it. What it has written is
-deleted, and the cluster serves again, without keys. The cluster's error messages
-name the backup. A standby or an import is given up in the same way, but the command
-refuses if the cluster may hold the only copy of the keys. To let it check the source
-of an import, give it the same --redis-* flags as the import.
-
-If the restore was interrupted when all keys were there and some could already be used,
-nothing is deleted, and the cluster serves them all.`,
-		Args: cli.CheckArgs,
-		RunE: func(c *cobra.Command, args []string) error {
-			nodes, err := g.Cluster.ConnectNodes()
-			if err != nil {
-				return err
-			}
-			defer nodes.Close()
-			if args[0] == importer.Name && !acceptLoss {
-				if err := checkAbandonImport(c, g, nodes, &redis); err != nil {
-					return err
-				}
-			}
-			if args[0] == importer.Name {
-				return importer.Abandon(c.Context(), nodes)
-			}
-			if standby.IsStandbyName(args[0]) {
-				archiveLocation, err := location.locationOf(archive)
-				if err != nil {
-					return err
-				}
-				return standby.AbandonStandby(c.Context(), args[0], nodes, standby.AbandonOptions{Archive: archiveLocation, AcceptLoss: acceptLoss,
-					Warn: cli.WarnAndConfirm(c, "If the primary and its archive are lost, this deletes the only copy.")})
-			}
-			return backup.Abandon(c.Context(), args[0], nodes)
-		},
-	}
-	command.Flags().BoolVar(&acceptLoss, "accept-loss", false, "delete the keys even if they may be the only copy")
-	command.Flags().StringVar(&archive, "archive", "", "for a standby, the `LOCATION` of the archive that it follows")
-	redis.AddFlags(command)
-	cli.AddYesFlag(command)
-	location.addFlags(command)
-	return cli.AsOrder(g, command, cli.AlwaysWaits)
 }

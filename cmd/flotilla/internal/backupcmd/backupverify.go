@@ -25,8 +25,9 @@ func newBackupVerifyCommand() *cobra.Command {
 	command := &cobra.Command{
 		Use:   "verify LOCATION",
 		Short: "Check that a backup can be restored",
-		Long: `Read a whole backup, rebuild the cluster's data, and count its keys. Everything that
-"flotilla backup restore" does is done, except that no cluster gets the keys. The command
+		Long: `Read a backup, rebuild the cluster's data, and count its keys. Everything that
+"flotilla backup restore" does is done, except that no cluster gets the keys. So the
+default is the newest time that a backup or the archive covers. The command
 fails if a large value lacks a part, and names its key.
 
 With --all, read all files of all backups and archives at the location instead, and
@@ -39,6 +40,9 @@ read once.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			if all && (point.name != "" || point.timeText != "") {
 				return cli.Usagef("--all cannot be used with --backup or --at")
+			}
+			if err := point.check(c); err != nil {
+				return err
 			}
 			repo, err := location.open(c.Context(), args[0])
 			if err != nil {
