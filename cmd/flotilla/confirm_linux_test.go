@@ -106,6 +106,8 @@ func TestQuestionsOnATerminal(t *testing.T) {
 			line, typed string
 			want        int
 		}{
+			{"backup abandon none", "no", exitFailed},
+			{"backup abandon none --yes", "no", exitOK},
 			{"backup restore " + dir, "no", exitOK},
 			{"backup create --take-over " + dir, "no", exitFailed},
 			{"backup create " + dir, "yes", exitFailed},

@@ -202,7 +202,9 @@ func TestUndoBringsNoWorkerBack(t *testing.T) {
 
 		s.expectReply("OK", "FLUSHALL")
 		s.expect(restore+" --dry-run", exitOK, warning)
-		s.expect(restore, exitOK, warning)
+		s.expect(restore, exitFailed, "nothing was restored: "+warning)
+		s.expect(strings.Replace(restore, "--keep-existing", "--prefix carts/{carts/1", 1), exitFailed, warning)
+		s.expect(restore+" --accept-loss", exitOK, warning)
 		s.count(2, b, c, d)
 
 		s.noError(b.Leave(), c.Leave(), d.Leave())

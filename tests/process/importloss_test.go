@@ -153,7 +153,5 @@ func TestAbandonChecksASourceWithTLS(t *testing.T) {
 	s.process.Kill()
 	s.start()
 	checkRefusesLoss(t, c, "only copy", slices.Concat(abandonArgs, loginFlags)...)
-	if _, stderr, code := c.Run(abandonArgs...); code != 0 || !strings.Contains(stderr, "WARNING") {
-		t.Errorf("without credentials, abandon has ended with %d, and should only warn: %s", code, stderr)
-	}
+	checkRefusesLoss(t, c, "cannot find out", abandonArgs...)
 }

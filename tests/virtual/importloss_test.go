@@ -3,7 +3,6 @@ package virtual
 import (
 	"context"
 	"crypto/tls"
-	"errors"
 	"maps"
 	"net"
 	"path/filepath"
@@ -27,13 +26,11 @@ func (s *importFixture) acceptingLoss() *importFixture {
 
 func (s *importFixture) checkAbandon() error { return s.checkAbandonWith("") }
 
-// checkAbandonWith runs the check that precedes an abandon. It returns a warning as an error that begins with
-// "warning".
+// checkAbandonWith runs the check that precedes an abandon.
 func (s *importFixture) checkAbandonWith(password string) error {
 	source := s.master.server().WithAddr("")
 	source.Password = password
-	warn := func(text string) error { return errors.New("warning: " + text) }
-	return s.runCommand(func(im *importer.Import) error { return im.CheckAbandon(s.t.Context(), source, warn) })
+	return s.runCommand(func(im *importer.Import) error { return im.CheckAbandon(s.t.Context(), source) })
 }
 
 // finishWithLoss finishes the import, and checks that finish does not claim to have all writes.
@@ -243,7 +240,7 @@ func TestAbandonKeepsTheOnlyCopyOfAnImport(t *testing.T) {
 			return s.checkAbandonWith(password)
 		}
 		mustSucceed(s.t, withPassword(masterPassword))
-		failsWith(s.t, withPassword(""), "warning", "--redis-")
+		failsWith(s.t, withPassword(""), "nothing was deleted", "--redis-")
 		failsWith(s.t, withPassword("wrong"), "cannot find out", "--accept-loss")
 		s.master.restartEmpty()
 		s.master.overrideInfo("aof_enabled:1")

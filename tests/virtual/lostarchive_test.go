@@ -110,7 +110,8 @@ func TestAWrongNameOrMissingKeyIsNotTreatedAsALostLocation(t *testing.T) {
 			_, err := r.newFollower().TakeOver(r.t.Context(), standby.TakeOverOptions{Archive: backup.Location{Name: name}, AcceptLoss: true})
 			failsWith(r.t, err, want)
 		}
-		mustSucceed(r.t, r.abandon(backup.Location{}, false /* acceptLoss */)) // allowed, because the follow process was healthy a moment ago
+		failsWith(r.t, r.abandon(backup.Location{}, false /* acceptLoss */), "nothing was deleted", "--key-file")
+		mustSucceed(r.t, r.abandon(r.location(), false /* acceptLoss */))
 	})
 }
 

@@ -154,26 +154,22 @@ func TestAFreezeIsNotUndoneAfterATakeOver(t *testing.T) {
 }
 
 // TestAFreezeIsUndoneWithoutTheLocation undoes a freeze without the key of the backup location, so that the undo cannot
-// read it. The undo must succeed, and warn only if no archive is running.
+// read it. The undo must succeed only if an archive is running.
 func TestAFreezeIsUndoneWithoutTheLocation(t *testing.T) {
 	inRegions(t, 1 /* nodes */, func(r *regions) {
 		r.key = locationKey
 		archive, _ := r.startFollowing()
-		warnings := 0
-		o := standby.ThawOptions{Warn: func(string) error {
-			warnings++
-			return nil
-		}}
-		// In the second round, the archive is stopped and never sees the freeze.
-		for want := range 2 {
-			r.freeze()
-			time.Sleep(2 * time.Second)
-			mustSucceed(r.t, r.undoFreeze(o))
-			if warnings != want || !acceptsWrites(r.t, r.primary) {
-				r.t.Errorf("%d warnings, want %d and a cluster that serves", warnings, want)
-			}
-			archive.stop()
+		r.freeze()
+		time.Sleep(2 * time.Second)
+		mustSucceed(r.t, r.undoFreeze(standby.ThawOptions{}))
+		if !acceptsWrites(r.t, r.primary) {
+			r.t.Error("the cluster is still frozen")
 		}
+		// The archive never sees the second freeze, but a standby could take over with a loss.
+		archive.stop()
+		r.freeze()
+		failsWith(r.t, r.undoFreeze(standby.ThawOptions{}), "cannot check", "stays frozen")
+		mustSucceed(r.t, r.undoFreeze(standby.ThawOptions{Archive: r.location()}))
 	})
 }
 

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"sync"
 
-	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/keys/presence"
 )
@@ -51,11 +50,7 @@ func (l *followUpLog) finish(ctx context.Context, k *keyLoader) FollowUps {
 	ctx, cancel := context.WithTimeout(ctx, insertTimeout)
 	defer cancel()
 	l.found.Sets = slices.DeleteFunc(l.found.Sets, func(set presence.Set) bool {
-		prefix, hasWorkers := set.LeasePrefix(), false
-		err := k.eachKey(ctx, k.loader.sharding.Shard(prefix), prefix, func(*flotillav1.KeyDigest) error {
-			hasWorkers = true
-			return nil
-		})
+		hasWorkers, err := k.hasWorkers(ctx, set)
 		return err == nil && !hasWorkers
 	})
 	slices.Sort(l.found.Etcds)

@@ -93,7 +93,7 @@ func (in *insertion) run(ctx context.Context, slice int) error {
 
 // insertMissing inserts those of some keys that do not exist. It asks first, so that the others stay out of the log.
 func (in *insertion) insertMissing(ctx context.Context, shard shardmap.ShardID, keys []*flotillav1.LoadRecord) error {
-	exists, err := in.find(ctx, shard, keys)
+	exists, err := in.loader.findKeys(ctx, shard, keys)
 	if err != nil {
 		return err
 	}
@@ -309,15 +309,15 @@ func (in *insertion) callInsert(ctx context.Context, shard shardmap.ShardID, q *
 	return r, err
 }
 
-// find reports for each key whether the cluster has it.
-func (in *insertion) find(ctx context.Context, shard shardmap.ShardID, keys []*flotillav1.LoadRecord) (exists []bool, err error) {
+// findKeys reports for each key whether the cluster has it.
+func (l *Loader) findKeys(ctx context.Context, shard shardmap.ShardID, keys []*flotillav1.LoadRecord) (exists []bool, err error) {
 	for len(exists) < len(keys) {
-		q := &flotillav1.FindKeysRequest{ClusterId: in.loader.clusterID, Shard: uint32(shard)}
+		q := &flotillav1.FindKeysRequest{ClusterId: l.clusterID, Shard: uint32(shard)}
 		for _, key := range keys[len(exists):] {
 			q.Names = append(q.Names, key.Name)
 		}
 		var r *flotillav1.FindKeysResponse
-		err := in.loader.askOwner(ctx, shard, insertTimeout, func(ctx context.Context, group uint64, conn grpc.ClientConnInterface) (_ flotillav1.Code, err error) {
+		err := l.askOwner(ctx, shard, insertTimeout, func(ctx context.Context, group uint64, conn grpc.ClientConnInterface) (_ flotillav1.Code, err error) {
 			q.Group = group
 			r, err = flotillav1.NewLiveRestoreClient(conn).FindKeys(ctx, q)
 			return r.GetCode(), ResponseError(r, err)

@@ -23,6 +23,8 @@ type LiveRestore struct {
 	KeepExisting bool
 	// DryRun only counts.
 	DryRun bool
+	// AcceptLoss restores the data of a set of client/partition although its workers are running.
+	AcceptLoss bool
 }
 
 // Check returns an error if a cluster with the given map cannot do the restore.
@@ -85,6 +87,11 @@ func (b *RebuiltCluster) LoadKeys(ctx context.Context, r LiveRestore, cluster Cl
 	l.selection = &r.Keys
 	k := &keyLoader{loader: l, LiveRestore: r, canInsert: l.m.Level >= protocol.Level7, expiryCutoff: time.Now().Add(compareTimeout).UnixMilli()}
 	k.description = fmt.Sprintf("%s from backup %s, begun at %s", r.Keys.withoutNames(), b.Name, TimeText(time.Now().UnixMilli()))
+	if !r.AcceptLoss && !r.DryRun {
+		if err := k.refuseRunningWorkers(ctx); err != nil {
+			return LiveCounts{}, err
+		}
+	}
 	if r.KeepExisting {
 		err = l.eachSlice(ctx, k.fillGaps)
 	} else {

@@ -44,9 +44,8 @@ func Abandon(ctx context.Context, nodes backup.Cluster) error {
 
 // CheckAbandon fails if the cluster may have the only copy of keys that it has imported from a server. The argument
 // credentials has the login and TLS settings for the servers that the import remembers. Its address is ignored, and
-// its TLS settings apply only if the import has used TLS. If a server demands credentials that are missing,
-// CheckAbandon calls the function warn and returns its result.
-func (im *Import) CheckAbandon(ctx context.Context, credentials remote.Server, warn func(warning string) error) (err error) {
+// its TLS settings apply only if the import has used TLS. It also fails if it cannot log in.
+func (im *Import) CheckAbandon(ctx context.Context, credentials remote.Server) (err error) {
 	if im.target, err = backup.FindImport(ctx, im.options.Nodes, Name); err != nil || im.target == nil || im.target.IsComplete {
 		return err
 	}
@@ -69,22 +68,12 @@ func (im *Import) CheckAbandon(ctx context.Context, credentials remote.Server, w
 	if isFollowing, err := im.stillFollows(ctx); err != nil || isFollowing {
 		return err
 	}
-	const unknown = "cannot find out whether the source still has the keys"
-	switch {
-	case lossErr != nil:
+	if lossErr != nil {
 		return fmt.Errorf("nothing was deleted, because %w. %s. To delete the keys anyway, add --accept-loss to this command",
 			lossErr, keepAdvice(positions, showsSourceAhead(lossErr)))
-	case hasCredentials(credentials):
-		return fmt.Errorf("%s (--accept-loss skips that): %s", unknown, refusal)
 	}
-	return warn(fmt.Sprintf("%s without the --redis-* flags of the import: %s", unknown, refusal))
-}
-
-func hasCredentials(s remote.Server) bool {
-	if s.User != "" || s.Password != "" {
-		return true
-	}
-	return s.TLS != nil && (s.TLS.RootCAs != nil || len(s.TLS.Certificates) > 0)
+	return fmt.Errorf("nothing was deleted, because this command cannot find out whether the source still has the keys: %s. "+
+		"Give it the --redis-* flags of the import, or add --accept-loss", refusal)
 }
 
 // stillFollows reports whether a running import catches up with the source within a few seconds.
@@ -187,7 +176,7 @@ func (im *Import) markEnded(ctx context.Context, positions []position, onlyCopy 
 }
 
 // markLost reports whether one of the masters has lost data, and sets MayBeOnlyCopy in its position. CheckAbandon needs
-// that flag, because it may lack the credentials to ask the master. Only masters that the positions remember count.
+// that flag, because the master may get new keys, or refuse its login. Only masters that the positions remember count.
 // markLost does not end a running import.
 func (im *Import) markLost(ctx context.Context, masters []*master, positions []position) (lost bool) {
 	for _, m := range masters[:min(len(masters), len(positions))] {
@@ -196,7 +185,7 @@ func (im *Import) markLost(ctx context.Context, masters []*master, positions []p
 			lost = true
 			if !p.MayBeOnlyCopy {
 				p.MayBeOnlyCopy = true
-				_ = im.positions.commit(ctx, m.index, p.version, p, nil) // Without the mark, CheckAbandon still warns.
+				_ = im.positions.commit(ctx, m.index, p.version, p, nil) // Without the mark, CheckAbandon still asks the master.
 			}
 		}
 	}

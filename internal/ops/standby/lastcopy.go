@@ -17,9 +17,6 @@ import (
 // default.
 const newRecordTimeout = 15 * time.Second
 
-// recentReportAge is how long a healthy follower's last report counts as evidence that the archive exists.
-const recentReportAge = time.Minute
-
 // IsStandbyName reports whether a cluster that is closed under this name is a standby.
 func IsStandbyName(name string) bool { return strings.HasPrefix(name, backup.StandbyPrefix) }
 
@@ -29,8 +26,6 @@ type AbandonOptions struct {
 	Archive backup.Location
 	// AcceptLoss deletes the keys even if they may be the only copy.
 	AcceptLoss bool
-	// Warn, if not nil, is called if the archive probably exists, but cannot be checked. An error cancels the command.
-	Warn func(warning string) error
 }
 
 // AbandonStandby is Abandon for a standby. If the standby has a full copy, it first requires evidence that the primary
@@ -47,7 +42,7 @@ func AbandonStandby(ctx context.Context, name string, cluster backup.Cluster, o 
 		if !o.AcceptLoss {
 			if err := findOtherCopy(ctx, cluster, state, o); err != nil {
 				return fmt.Errorf("nothing was deleted, because this standby may have the only copy of cluster %s: %w. "+
-					"If the archive exists, name it with --archive. If it is lost with the primary, "+
+					"If the archive exists, name it with --archive and its --key-file. If it is lost with the primary, "+
 					"flotilla take-over --accept-loss opens the standby", state.primary, err)
 			}
 		}
@@ -61,31 +56,20 @@ func AbandonStandby(ctx context.Context, name string, cluster backup.Cluster, o 
 
 // findOtherCopy returns nil if the primary still archives, or if its archive has all that the standby has.
 func findOtherCopy(ctx context.Context, cluster backup.Cluster, state standbyState, o AbandonOptions) error {
-	advances, followerRuns, err := awaitNewRecord(ctx, cluster, state, newRecordTimeout)
+	advances, err := awaitNewRecord(ctx, cluster, state, newRecordTimeout)
 	if advances || err != nil {
 		return err
 	}
 	repo, err := o.Archive.OrDirectory(state.source).Open(ctx)
-	if err == nil {
-		defer repo.Close()
-		return checkArchiveCovers(ctx, repo, state)
+	if err != nil {
+		return err
 	}
-	// If a healthy follower has just stopped, warn instead of refusing. Scripts stop the follower and then abandon the
-	// standby, without passing a bucket or key.
-	uncheckable := o.Archive.Name == "" && (errors.Is(err, backup.ErrNoLocation) || !meansArchiveLost(err))
-	wasHealthy := state.reportedAt-state.reachedTime < newRecordTimeout.Milliseconds()
-	if uncheckable && !followerRuns && wasHealthy && time.Since(time.UnixMilli(state.reportedAt)) < recentReportAge {
-		if o.Warn == nil {
-			return nil
-		}
-		return o.Warn("the archive was healthy when the follower stopped, but cannot be checked without --archive and its key")
-	}
-	return err
+	defer repo.Close()
+	return checkArchiveCovers(ctx, repo, state)
 }
 
 // awaitNewRecord reports whether the standby receives a record that was made after the given state was read.
-func awaitNewRecord(ctx context.Context, cluster backup.Cluster, oldState standbyState,
-	timeout time.Duration) (advances, followerRuns bool, err error) {
+func awaitNewRecord(ctx context.Context, cluster backup.Cluster, oldState standbyState, timeout time.Duration) (bool, error) {
 	// firstReportAt is the time of the follower's first new report, by the standby's clocks. It is 0 until that report
 	// arrives.
 	firstReportAt := int64(0)
@@ -93,19 +77,19 @@ func awaitNewRecord(ctx context.Context, cluster backup.Cluster, oldState standb
 		closure, err := backup.FirstClosure(ctx, cluster)
 		switch {
 		case err != nil:
-			return false, false, err
+			return false, err
 		case firstReportAt != 0 && closure.GetReached() > firstReportAt:
-			return true, true, nil
+			return true, nil
 		case firstReportAt == 0 && closure.GetReported() > oldState.reportedAt:
 			firstReportAt = closure.GetReported()
 		case firstReportAt == 0 && time.Since(began) > followerDeadAfter:
-			return false, false, nil
+			return false, nil
 		}
 		if err := tick.Sleep(ctx, backup.PollInterval); err != nil {
-			return false, false, err
+			return false, err
 		}
 	}
-	return false, true, nil
+	return false, nil
 }
 
 // checkArchiveCovers reads the files that a restore would need. It returns nil if they have all that the standby has.

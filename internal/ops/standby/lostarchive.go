@@ -41,7 +41,7 @@ func (f *Follower) checkArchiveLost(ctx context.Context, state standbyState, fai
 		return fmt.Errorf("this standby follows %s: name that location, with its endpoint. %s", state.source, advice)
 	}
 	if state.reportedAt-state.reachedTime < followerDeadAfter.Milliseconds() {
-		if advances, _, _ := awaitNewRecord(ctx, f.Standby, state, followerDeadAfter); advances {
+		if advances, _ := awaitNewRecord(ctx, f.Standby, state, followerDeadAfter); advances {
 			return fmt.Errorf("%w. But the follower still receives new records: name the location that it reads", failure)
 		}
 	}

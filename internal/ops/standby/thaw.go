@@ -35,8 +35,6 @@ type ThawOptions struct {
 	Archive backup.Location
 	// AcceptLoss thaws the cluster even if another one may have replaced it.
 	AcceptLoss bool
-	// Warn, if not nil, is called if a take-over is unlikely, but cannot be ruled out. An error cancels the thaw.
-	Warn func(warning string) error
 }
 
 // Thaw makes a frozen cluster serve again, unless a standby or a Redis may have replaced it. It can be repeated.
@@ -143,31 +141,23 @@ func (t *thaw) checkArchives(ctx context.Context) error {
 	if t.successor != "" {
 		return backup.ReplacedError{Successor: t.successor}
 	}
-	if t.hasOnlyOldNodes && t.Archive.Name == "" && t.Warn != nil {
-		return t.Warn("cannot check whether a standby has taken over: with nodes of release 0.4.0, that needs --archive")
+	if t.hasOnlyOldNodes && t.Archive.Name == "" {
+		return errors.New("cannot check whether a standby has taken over: with nodes of release 0.4.0, that needs --archive")
 	}
 	if err := t.awaitArchives(ctx, unreached); err != nil {
 		return err
 	}
-	for _, name := range slices.Sorted(maps.Keys(unreached)) {
-		problem := fmt.Sprintf("cannot check whether a standby has taken over: the archive at %s has saved no new record, "+
-			"and this command cannot reach that location", locationOf(name))
-		advice := "Start the archive, or pass --archive and its --key-file"
-		if slices.Contains(t.revokedLocations, locationOf(name)) {
-			problem = fmt.Sprintf("%s was lost and made anew, so it cannot show whether a standby has taken over", locationOf(name))
-			advice = "Run flotilla status at the standby"
-		}
-		if last := unreached[name]; last.GetFrozen() || last.GetCut() == 0 {
-			return fmt.Errorf("%s. %s", problem, advice)
-		}
-		if t.Warn != nil {
-			// The location has never shown this freeze, so no planned take-over can have succeeded.
-			if err := t.Warn(problem); err != nil {
-				return err
-			}
-		}
+	if len(unreached) == 0 {
+		return nil
 	}
-	return nil
+	// Even if the location has never shown this freeze, a standby may have taken over with --accept-loss.
+	location := locationOf(slices.Min(slices.Collect(maps.Keys(unreached))))
+	if slices.Contains(t.revokedLocations, location) {
+		return fmt.Errorf("%s was lost and made anew, so it cannot show whether a standby has taken over. "+
+			"Run flotilla status at the standby", location)
+	}
+	return fmt.Errorf("cannot check whether a standby has taken over: the archive at %s has saved no new record, "+
+		"and this command cannot reach that location. Start the archive, or pass --archive and its --key-file", location)
 }
 
 // locationOf returns the location in an archive's name; see flotillav1.KeepLogRequest.

@@ -26,13 +26,16 @@ func newBackupAbandonCommand(g *cli.Globals) *cobra.Command {
 		Long: `End a restore that was interrupted, if you do not want to repeat it. What it has written is
 deleted, and the cluster serves again, without keys. The cluster's error messages
 name the backup. A standby or an import is given up in the same way, but the command
-refuses if the cluster may hold the only copy of the keys. To let it check the source
-of an import, give it the same --redis-* flags as the import.
+refuses unless it finds another copy of the keys. So give it the same --redis-* flags
+as the import, or the standby's --archive and --key-file.
 
 If the restore was interrupted when all keys were there and some could already be used,
 nothing is deleted, and the cluster serves them all.`,
 		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
+			if err := cli.Confirm(c, "The keys that the restore, the import or the follower has written will be deleted."); err != nil {
+				return err
+			}
 			nodes, err := g.Cluster.ConnectNodes()
 			if err != nil {
 				return err
@@ -51,8 +54,7 @@ nothing is deleted, and the cluster serves them all.`,
 				if err != nil {
 					return err
 				}
-				return standby.AbandonStandby(c.Context(), args[0], nodes, standby.AbandonOptions{Archive: archiveLocation, AcceptLoss: acceptLoss,
-					Warn: cli.WarnAndConfirm(c, "If the primary and its archive are lost, this deletes the only copy.")})
+				return standby.AbandonStandby(c.Context(), args[0], nodes, standby.AbandonOptions{Archive: archiveLocation, AcceptLoss: acceptLoss})
 			}
 			return backup.Abandon(c.Context(), args[0], nodes)
 		},
@@ -76,6 +78,5 @@ func checkAbandonImport(c *cobra.Command, g *cli.Globals, nodes backup.Cluster, 
 		return err
 	}
 	defer kv.Close()
-	warn := cli.WarnAndConfirm(c, "If the source has lost its data, this deletes the only copy.")
-	return importer.New(importer.Options{Nodes: nodes, Client: kv}).CheckAbandon(c.Context(), login, warn)
+	return importer.New(importer.Options{Nodes: nodes, Client: kv}).CheckAbandon(c.Context(), login)
 }

@@ -1,6 +1,7 @@
 package backupcmd
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -27,6 +28,7 @@ func (f *liveRestoreFlags) addFlags(c *cobra.Command) {
 	c.Flags().IntVar(&f.Keys.Database, "database", 0, "restore only the keys of the database `N` of Redis clients, with --prefix or all")
 	c.Flags().StringVar(&f.shardsText, "shards", "", "restore only the keys in a `LIST` of this cluster's shards, such as 0-63,100")
 	c.Flags().BoolVar(&f.KeepExisting, "keep-existing", false, "restore the missing keys while the cluster serves, and change no key that exists")
+	c.Flags().BoolVar(&f.AcceptLoss, "accept-loss", false, "restore the data of partitioned workers although they are running, and may overwrite it")
 	c.Flags().BoolVar(&f.DryRun, "dry-run", false, "count the keys that would be restored, and write nothing")
 }
 
@@ -44,7 +46,11 @@ func (f *liveRestoreFlags) parse(c *cobra.Command) (isLive bool, err error) {
 		}
 	}
 	f.Keys.AllDatabases = !c.Flags().Changed("prefix") && !c.Flags().Changed("database")
-	return f.KeepExisting || !f.Keys.AllDatabases || len(f.Keys.Shards) > 0, nil
+	isLive = f.KeepExisting || !f.Keys.AllDatabases || len(f.Keys.Shards) > 0
+	if f.AcceptLoss && !isLive {
+		return false, cli.Usagef("--accept-loss is only for a restore into a cluster that serves")
+	}
+	return isLive, nil
 }
 
 // checkCluster fails early if the cluster cannot do the restore, because reading the backup may take long.
@@ -89,6 +95,9 @@ func (f *liveRestoreFlags) restore(c *cobra.Command, b *backup.RebuiltCluster, c
 	if missing.Keys+existing.Keys+counts.Omitted == 0 {
 		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: backup %s has no %v, or they have expired. "+
 			"Check the selection, or choose an earlier backup or time: see flotilla events --people\n", b.Name, &f.Keys)
+	}
+	if len(counts.Sets) > 0 && !f.DryRun && !f.AcceptLoss {
+		return errors.New("the keys are restored, but workers have started meanwhile, and may have overwritten some")
 	}
 	return nil
 }

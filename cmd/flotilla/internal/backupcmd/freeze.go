@@ -24,7 +24,8 @@ So "flotilla take-over" or "flotilla export" can finish without losing a write.
 
 --undo makes the cluster serve again. It refuses if a standby has taken over or an
 export has finished, because then both would take writes. To find that out, it asks
-the running archive, or reads the archive's location itself.`,
+the running archive, or reads the archive's location itself. It also refuses if it
+can do neither.`,
 		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if undoFlags := cli.GivenFlags(c, "archive", "key-file", "accept-loss"); undoFlags != "" && !undo {
@@ -45,7 +46,6 @@ the running archive, or reads the archive's location itself.`,
 			if o.Archive, err = location.locationOf(archive); err != nil {
 				return err
 			}
-			o.Warn = cli.WarnAndConfirm(c, "If a standby has taken over, both clusters will take writes.")
 			if err := standby.Thaw(c.Context(), nodes, o); err != nil {
 				return err
 			}
@@ -57,6 +57,5 @@ the running archive, or reads the archive's location itself.`,
 	command.Flags().StringVar(&archive, "archive", "", "with --undo, the `LOCATION` of the cluster's archive, if no archive process is running")
 	command.Flags().BoolVar(&o.AcceptLoss, "accept-loss", false, "with --undo, serve even if another cluster or a Redis may have replaced this one")
 	location.addFlags(command)
-	cli.AddYesFlag(command)
 	return cli.AsOrder(g, command, cli.AlwaysWaits)
 }

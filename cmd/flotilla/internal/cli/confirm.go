@@ -69,15 +69,6 @@ func awaitYes(ctx context.Context, in io.Reader) error {
 	return ErrNotConfirmed
 }
 
-// WarnAndConfirm returns a function that prints a warning, even in scripts, and then calls Confirm with the
-// consequence.
-func WarnAndConfirm(c *cobra.Command, consequence string) func(warning string) error {
-	return func(warning string) error {
-		fmt.Fprintln(c.ErrOrStderr(), "WARNING:", warning)
-		return Confirm(c, consequence)
-	}
-}
-
 // ConfirmIfRisky warns and asks for confirmation if a requested change, such as a drain, reduces the cluster's fault
 // tolerance. With --dry-run it only warns.
 func ConfirmIfRisky(c *cobra.Command, g *Globals, order report.Order) error {
