@@ -122,7 +122,7 @@ func TestASourceRefusesWritesAfterARestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	s, c := startSource(t, "redis-server", config), processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
-	finishImport(t, c, startImport(t, c, s.url()), s.url(), "--rewrite-config")
+	finishImport(t, c, startImport(t, c, s.url()), s.url())
 	s.process.Kill()
 	s.start()
 	if err := s.Set(t.Context(), "late", 1, 0).Err(); !strings.Contains(fmt.Sprint(err), "NOREPLICAS") {

@@ -33,6 +33,7 @@ type importFixture struct {
 
 	// acceptLoss makes the import commands run with --accept-loss.
 	acceptLoss bool
+	rewrite    importer.Rewrite
 	// onNote, if not nil, receives the messages that import commands print.
 	onNote func(string)
 }
@@ -72,7 +73,7 @@ func (s *importFixture) runCommandThrough(nodes backup.Cluster, action func(*imp
 	if s.onNote != nil {
 		note = s.onNote
 	}
-	return action(importer.New(importer.Options{Nodes: nodes, Client: writer, TempDir: s.tempDir, Log: note, AcceptLoss: s.acceptLoss}))
+	return action(importer.New(importer.Options{Nodes: nodes, Client: writer, TempDir: s.tempDir, Log: note, AcceptLoss: s.acceptLoss, Rewrite: s.rewrite}))
 }
 
 // liveImport is an import that runs in the background.

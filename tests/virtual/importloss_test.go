@@ -377,20 +377,75 @@ func TestAbandonKnowsWhatFinishHasSeen(t *testing.T) {
 	})
 }
 
-func TestFinishWarnsOfAnotherFinish(t *testing.T) {
+func TestFinishSavesTheRefusalOrIsUndone(t *testing.T) {
 	testImport(t, 1 /* nodes */, func(s *importFixture) {
-		// The second finish finds that the first one has already made the source refuse writes.
-		for _, wantWarning := range []bool{false, true} {
-			_, err := s.kv.Clear(s.t.Context())
-			mustSucceed(s.t, err)
-			s.start().waitCaughtUp().kill()
-			fixture, notes := *s, ""
-			fixture.onNote = func(text string) { notes += text }
-			mustSucceed(s.t, fixture.finish(false /* sourceStopped */))
-			if strings.Contains(notes, "already refuses writes") != wantWarning {
-				s.t.Errorf("finish says %q; want a warning: %v", notes, wantWarning)
-			}
+		wantSource := func(running, saved string) {
+			s.t.Helper()
+			s.master.withLock(func() {
+				if s.master.minReplicas != running || s.master.savedMinReplicas != saved {
+					s.t.Errorf("the source has min-replicas-to-write %q, and has saved %q; want %q and %q",
+						s.master.minReplicas, s.master.savedMinReplicas, running, saved)
+				}
+			})
 		}
+		s.master.overrideInfo("config_file:/etc/redis.conf")
+		s.master.withLock(func() { s.master.isConfigReadOnly = true })
+		s.start().waitCaughtUp()
+		failsWith(s.t, s.finish(false /* sourceStopped */), "Permission denied", "--no-rewrite-config", "has its earlier settings")
+		wantSource("0", "")
+		if _, err := s.kv.Put(s.t.Context(), "early", nil); err == nil {
+			s.t.Error("the cluster is open")
+		}
+
+		// This attempt fails after it has saved its settings.
+		s.master.withLock(func() {
+			s.master.isConfigReadOnly = false
+			s.master.onSet = func() { s.master.minReplicas, s.master.onSet = "98", nil }
+		})
+		failsWith(s.t, s.finish(false /* sourceStopped */), "has its earlier settings")
+		wantSource("0", "0")
+
+		mustSucceed(s.t, s.finish(false /* sourceStopped */))
+		wantSource("99", "99")
+	})
+}
+
+func TestFinishRewritesOnlyWhatItShould(t *testing.T) {
+	for name, c := range map[string]struct {
+		rewrite         importer.Rewrite
+		info, wantSaved string
+	}{
+		"no file":   {},
+		"rehearsal": {rewrite: importer.RewriteNever, info: "config_file:/etc/redis.conf"},
+		"demanded":  {rewrite: importer.RewriteAlways, wantSaved: "99"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testImport(t, 1 /* nodes */, func(s *importFixture) {
+				s.rewrite = c.rewrite
+				s.master.overrideInfo(c.info)
+				s.start().waitCaughtUp()
+				mustSucceed(s.t, s.finish(false /* sourceStopped */))
+				if s.master.savedMinReplicas != c.wantSaved {
+					s.t.Errorf("the source has saved %q, want %q", s.master.savedMinReplicas, c.wantSaved)
+				}
+			})
+		})
+	}
+}
+
+func TestFinishRefusesTheSourceOfAnotherCluster(t *testing.T) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
+		s.start().waitCaughtUp().kill()
+		// No cluster has this token, so the test does not depend on the ID of its own.
+		s.master.withLock(func() { s.master.minReplicas, s.master.maxLag = "99", "2000000000" })
+		failsWith(s.t, s.finish(false /* sourceStopped */), "for another cluster", "--accept-loss", "Nothing was changed")
+		s.acceptingLoss().finishWithLoss(false /* sourceStopped */)
+
+		// The settings of this cluster's own finish are no obstacle.
+		_, err := s.kv.Clear(s.t.Context())
+		mustSucceed(s.t, err)
+		s.start().waitCaughtUp().kill()
+		mustSucceed(s.t, s.finish(false /* sourceStopped */))
 		for range 2 {
 			failsWith(s.t, importer.Abandon(s.t.Context(), backupNodes{s.c}), "has already finished")
 		}

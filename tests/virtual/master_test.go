@@ -39,6 +39,10 @@ type redisMaster struct {
 	// minReplicas and maxLag are the settings min-replicas-to-write and min-replicas-max-lag.
 	minReplicas string
 	maxLag      string
+	// savedMinReplicas is the value that CONFIG REWRITE has last saved.
+	savedMinReplicas string
+	// isConfigReadOnly makes CONFIG REWRITE fail.
+	isConfigReadOnly bool
 	// onSet, if not nil, is called after CONFIG SET.
 	onSet func()
 	conns []net.Conn
@@ -234,6 +238,13 @@ func (m *redisMaster) reply(args [][]byte) (reply string, streamOffset int) {
 		if string(args[1]) == "GET" {
 			values := map[string]string{"min-replicas-to-write": m.minReplicas, "min-replicas-max-lag": m.maxLag}
 			return string(remote.AppendCommand(nil, string(args[2]), values[string(args[2])])), -1
+		}
+		if string(args[1]) == "REWRITE" {
+			if m.isConfigReadOnly {
+				return "-ERR Rewriting config file: Permission denied\r\n", -1
+			}
+			m.savedMinReplicas = m.minReplicas
+			break
 		}
 		m.minReplicas, m.maxLag = string(args[3]), string(args[5])
 		if m.onSet != nil {

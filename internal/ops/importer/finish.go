@@ -93,11 +93,25 @@ func (im *Import) finishAgain(ctx context.Context, source remote.Server, positio
 			im.warnOfLoss(fmt.Errorf("%s has evicted %d of its keys", m.server.Addr, m.evictedKeys()))
 		}
 	}
-	return im.retire(ctx, masters)
+	if err := im.retire(ctx, masters); err != nil {
+		return err
+	}
+	// The earlier attempt may have had other options.
+	for _, m := range masters {
+		if _, err := im.saveRefusal(ctx, m); err != nil {
+			return fmt.Errorf("the cluster is open, but %w", err)
+		}
+	}
+	return nil
 }
 
 // finishRunning switches over from a source that still takes writes.
 func (im *Import) finishRunning(ctx context.Context, source remote.Server, positions []position) error {
+	m, err := im.options.Nodes.Map(ctx)
+	if err != nil {
+		return err
+	}
+	firstToken := firstTokenOf(m.ClusterID)
 	masters, err := dialMasters(ctx, source)
 	defer closeMasters(masters)
 	if err == nil {
@@ -112,12 +126,15 @@ func (im *Import) finishRunning(ctx context.Context, source remote.Server, posit
 		err = fmt.Errorf("%w. %s", err, keepAdvice(positions, false /* isAhead */))
 	}
 	if err == nil {
+		err = im.unlessAccepted(checkNoOtherFinish(ctx, masters, firstToken))
+	}
+	if err == nil {
 		err = im.awaitCaughtUp(ctx, masters, lagMax /* lagAllowed */, lagMax /* timeout */)
 	}
 	if err != nil {
 		return fmt.Errorf("%w. Nothing was changed", err)
 	}
-	return im.switchOver(ctx, masters, positions)
+	return im.switchOver(ctx, masters, positions, firstToken)
 }
 
 // checkMasters fails if the positions are those of other servers.
@@ -141,7 +158,6 @@ func checkHistory(masters []*master, positions []position) error {
 
 // checkLosses fails if the cluster would lack writes even after it has applied everything that the masters send.
 func (im *Import) checkLosses(ctx context.Context, masters []*master, positions []position) error {
-	im.warnOfEarlierFinish(ctx, masters)
 	evictionErr := im.checkEvictions(masters, positions)
 	if evictionErr != nil && positions[0].hasEnded() {
 		return fmt.Errorf("%w. %s", evictionErr, keepAdvice(positions, true /* isAhead */))
@@ -153,17 +169,21 @@ func (im *Import) checkLosses(ctx context.Context, masters []*master, positions 
 }
 
 // switchOver stops the writes at the source, and opens the cluster when it has them all.
-func (im *Import) switchOver(ctx context.Context, masters []*master, positions []position) error {
+func (im *Import) switchOver(ctx context.Context, masters []*master, positions []position, firstToken int) error {
 	var oldSettings []settings
 	var err error
 	for i := 0; i < len(masters) && err == nil; i++ {
-		err = masters[i].refuseWrites(ctx, &oldSettings)
+		err = masters[i].refuseWrites(ctx, firstToken, &oldSettings)
 	}
 	if err == nil {
 		err = im.awaitCaughtUp(ctx, masters, 0 /* lagAllowed */, pauseMax)
 	}
 	if err == nil {
 		err = im.unlessAccepted(im.checkEvictions(masters, positions))
+	}
+	// Saving comes before the cluster opens, while a failure can still be undone.
+	for i := 0; i < len(masters) && err == nil; i++ {
+		oldSettings[i].mayBeSaved, err = im.saveRefusal(ctx, masters[i])
 	}
 	for i := 0; i < len(masters) && err == nil; i++ {
 		err = oldSettings[i].checkUnchanged(ctx, masters[i].conn)
@@ -197,7 +217,6 @@ func (im *Import) retire(ctx context.Context, masters []*master) error {
 	if err := checkRefusals(ctx, masters); err != nil {
 		return mayLackWritesError(err)
 	}
-	im.saveRefusal(ctx, masters)
 	im.extendRefusal(ctx, masters)
 	return nil
 }

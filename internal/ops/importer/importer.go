@@ -44,8 +44,7 @@ type Options struct {
 	Log func(text string)
 	// AcceptLoss turns the refusals that protect against a loss of data into warnings.
 	AcceptLoss bool
-	// RewriteConfig makes Finish save the source's settings in its configuration files.
-	RewriteConfig bool
+	Rewrite    Rewrite
 }
 
 // Import is one run of an import. Call one of FromFiles, FromServer, Finish, CheckFiles and CheckLive, once.
@@ -58,8 +57,8 @@ type Import struct {
 	source remote.Server
 	// losses has the texts that warnOfLoss has printed.
 	losses []string
-	// savedRefusal is true if all masters have saved the settings of Finish.
-	savedRefusal bool
+	// hasUnsavedRefusal is true if Finish has left the configuration of a master unchanged.
+	hasUnsavedRefusal bool
 
 	// done, total and commands are the counters that Status reports.
 	done, total atomic.Int64

@@ -180,7 +180,7 @@ func runImport(c *cobra.Command, g *cli.Globals, temp string, perform func(*impo
 	options := importer.Options{Nodes: nodes, Client: kv, TempDir: temp, Log: view.printLine}
 	// A flag that the command lacks counts as not set.
 	options.AcceptLoss, _ = c.Flags().GetBool("accept-loss")
-	options.RewriteConfig, _ = c.Flags().GetBool("rewrite-config")
+	options.Rewrite = rewriteChoice(c)
 	im := importer.New(options)
 	ctx, stop := context.WithCancel(c.Context())
 	var display sync.WaitGroup

@@ -11,7 +11,6 @@ func newImportFinishCommand(g *cli.Globals) *cobra.Command {
 	var (
 		redis         cli.RedisFlags
 		sourceStopped bool
-		rewriteConfig bool
 	)
 	command := &cobra.Command{
 		Use:   "finish SOURCE",
@@ -23,13 +22,19 @@ It makes the source refuse writes, waits until the cluster has the last of them,
 opens the cluster, and disconnects the clients of the source. Then point your
 programs at the cluster. If the command fails early, the source takes writes again.
 
+If the source has a configuration file, the command runs CONFIG REWRITE, so that it
+refuses writes after a restart too. If that fails, the switch is undone.
+
 It refuses if the cluster may lack writes: if the source has evicted keys
 unexpectedly, or if a server of the source has writes that were not imported, as
 after a failover. That also holds with --source-stopped.`,
 		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
-			if sourceStopped && rewriteConfig {
-				return cli.Usagef("--rewrite-config cannot be used with --source-stopped, which changes nothing at the source")
+			switch rewriteFlags := cli.GivenFlags(c, "rewrite-config", "no-rewrite-config"); {
+			case sourceStopped && rewriteFlags != "":
+				return cli.Usagef("--source-stopped changes nothing at the source, so it does not take%s", rewriteFlags)
+			case c.Flags().Changed("rewrite-config") && c.Flags().Changed("no-rewrite-config"):
+				return cli.Usagef("--rewrite-config and --no-rewrite-config cannot be used together")
 			}
 			source, err := redis.Server(args[0])
 			if err != nil {
@@ -45,9 +50,20 @@ after a failover. That also holds with --source-stopped.`,
 	command.Flags().BoolVar(&sourceStopped, "source-stopped", false,
 		"change nothing at the source, because nothing writes to it any more, or it is down")
 	command.Flags().Bool("accept-loss", false, "open the cluster even if it may lack writes of the source")
-	command.Flags().BoolVar(&rewriteConfig, "rewrite-config", false,
-		"run CONFIG REWRITE at the source, so that it also refuses writes after a restart")
+	command.Flags().Bool("rewrite-config", false, "also refuse a source without a configuration file, which takes writes again after a restart")
+	command.Flags().Bool("no-rewrite-config", false, "do not run CONFIG REWRITE, as for a rehearsal. The source takes writes again after a restart")
 	return cli.AsOrder(g, command, cli.AlwaysWaits)
+}
+
+// rewriteChoice returns what the flags of import finish say about CONFIG REWRITE.
+func rewriteChoice(c *cobra.Command) importer.Rewrite {
+	if never, _ := c.Flags().GetBool("no-rewrite-config"); never {
+		return importer.RewriteNever
+	}
+	if always, _ := c.Flags().GetBool("rewrite-config"); always {
+		return importer.RewriteAlways
+	}
+	return importer.RewriteIfConfigured
 }
 
 // finishedText is the last line of a successful import finish.
