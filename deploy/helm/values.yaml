@@ -5,7 +5,8 @@ storageClass: ""         # "": the default class
 resources: {}            # requests and limits of each node
 memory: ""               # --memory of each node, such as 2Gi; "": the limit in resources, or half of the machine
 cores: 0                 # --cores of each node; 0: the CPU limit in resources, or else the request, or else 2
-secrets: []              # Secrets that together have ca.crt, tls.crt, tls.key and gossip.key; []: no TLS
+secrets: []              # Secrets that together have ca.crt, tls.crt, tls.key and gossip.key
+insecure: false          # true: run without secrets, so that whatever reaches the pods can read and write all data
 clusterName: ""          # --cluster-name; "": the namespace and the name of the StatefulSet, as NAMESPACE/NAME
 extraArgs: []            # more flags of "flotilla start"
 

@@ -5,6 +5,9 @@
 {{- if lt $replicas (int .Values.copies) }}
 {{- fail (printf "replicas %d: want at least %d nodes, one for each copy of the data (value copies)" $replicas (int .Values.copies)) }}
 {{- end }}
+{{- if not (or .Values.secrets .Values.insecure) }}
+{{- fail "without TLS, anything that can reach the pods can read and write all data: set the value secrets, or accept that with --set insecure=true" }}
+{{- end }}
 apiVersion: v1
 kind: Service
 metadata:

@@ -34,7 +34,8 @@ type release struct {
 	// currentReplicas is the current number of replicas of the StatefulSet, or 0 if it does not
 	// exist.
 	currentReplicas int32
-	// values holds the values that override the chart's defaults, in YAML.
+	// values holds the values that override the chart's defaults, in YAML. Unless they have secrets, insecure defaults
+	// to true.
 	values string
 }
 
@@ -59,6 +60,9 @@ func (r release) render() (*objects, error) {
 	overrides := make(map[string]any)
 	if err := yaml.Unmarshal([]byte(r.values), &overrides); err != nil {
 		return nil, err
+	}
+	if overrides["secrets"] == nil && overrides["insecure"] == nil {
+		overrides["insecure"] = true
 	}
 	r.revision = max(r.revision, 1)
 	if r.namespace == "" {

@@ -19,7 +19,7 @@ import (
 func newReader(text string) *bufio.Reader { return bufio.NewReader(strings.NewReader(text)) }
 
 func TestLint(t *testing.T) {
-	for _, m := range lint.RunAll("..", nil, "default").Messages {
+	for _, m := range lint.RunAll("..", map[string]any{"insecure": true}, "default").Messages {
 		if m.Severity > support.InfoSev {
 			t.Error(m)
 		}
@@ -114,6 +114,10 @@ func TestRefusedValues(t *testing.T) {
 		"extraArgs: [pprof]":               "/extraArgs/0",
 		"extraArgs: --pprof":               "/extraArgs",
 		"secrets: tls":                     "/secrets",
+		"secrets: []":                      "--set insecure=true",
+		"insecure: false":                  "--set insecure=true",
+		"insecure: 'false'":                "/insecure",
+		"secrets: [tls]":                   "",
 		"replica: 5":                       "replica",
 		"resources: {limits: {cpu: 1}}":    "",
 		"storage: 10737418240":             "",
