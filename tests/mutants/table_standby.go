@@ -157,8 +157,8 @@ func standbyMutants() []*mutant {
 		},
 		{
 			name:    "undo-trusts-silent-archive",
-			breaks:  "if the backup location shows a freeze, the freeze is undone only after a check that no standby has taken over",
-			changes: in(standby+"thaw.go", "last.GetFrozen() || last.GetCut() == 0", "last.GetCut() == 0"),
+			breaks:  "a freeze is undone only after a check that no standby has taken over",
+			changes: in(standby+"thaw.go", "if len(unreached) == 0 {", "if true {"),
 			killers: by(virtual, "TestAFreezeIsNotUndoneAfterATakeOver"),
 		},
 		{

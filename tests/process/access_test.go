@@ -302,7 +302,8 @@ func (c *accessCluster) tryBackups() {
 	c.createFromManual("restore")
 	location := filepath.Join(c.dir, "backups")
 	c.wantOutput("ops", "explain access backup flotilla backup", 0)
-	c.wantOutput("backup", "backup create "+location, 0)
+	created := c.mustRunAs("backup", "backup", "create", location)
+	restoreKey := "backup restore --prefix app:1 --backup " + strings.TrimSuffix(strings.Fields(created)[1], ":") + " " + location
 	archive := launch(c.t, "archive", c.argsAs("backup", "backup", "archive", location, "--every", "1s")...)
 	archive.WaitLine("The archive begins", wait.Deadline)
 	archive.Terminate(wait.Deadline)
@@ -313,8 +314,8 @@ func (c *accessCluster) tryBackups() {
 	c.wantOutput("backup", "put other 2", 1, "NOPERM")
 
 	c.mustRunAs("ops", "del", "app:1")
-	c.wantOutput("backup", "backup restore --prefix app:1 "+location, 1, `it needs the rule "+flotilla|restore"`)
-	c.wantOutput("restore", "backup restore --prefix app:1 "+location, 0)
+	c.wantOutput("backup", restoreKey, 1, `it needs the rule "+flotilla|restore"`)
+	c.wantOutput("restore", restoreKey, 0)
 	c.wantOutput("ops", "get app:1", 0, "x")
 	c.useClientCert(c.issueCertificate("ops"))
 	c.wantReply(c.loginWithCertificate(), "FLUSHALL", "OK")
