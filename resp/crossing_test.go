@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -208,8 +209,8 @@ func TestRenamingLosesNoWrite(t *testing.T) {
 	}
 }
 
-// TestBeforeTheUpgradeIsFinished checks commands on several shards at feature level 1. Those that release 0.1.0
-// supported work, and the others are refused with the reason.
+// TestBeforeTheUpgradeIsFinished checks commands on several shards at feature level 1. They could not be atomic, so
+// they are refused with the reason.
 func TestBeforeTheUpgradeIsFinished(t *testing.T) {
 	s, m := startModel(t, 64, nil)
 	m.level = 1
@@ -221,7 +222,7 @@ func TestBeforeTheUpgradeIsFinished(t *testing.T) {
 	if !strings.Contains(refusal, "{tag}") {
 		t.Errorf("%q does not say what works until then", refusal)
 	}
-	for _, command := range []string{"MSET a 1 b 2", "MSETNX a 1 b 2", "RENAME a b", "RENAMENX a b", "COPY a b"} {
+	for _, command := range []string{"MSET a 1 b 2", "MSETNX a 1 b 2", "RENAME a b", "RENAMENX a b", "COPY a b", "MGET a b", "TOUCH a b", "DEL a b"} {
 		c.expect(refusal, strings.Fields(command)...)
 	}
 	for _, command := range []string{"MSET a 1 b 2", "MGET a b", "SET b 2", "RENAME a b"} {
@@ -230,13 +231,12 @@ func TestBeforeTheUpgradeIsFinished(t *testing.T) {
 		c.expect("+QUEUED\r\n", strings.Fields(command)...)
 		c.expect(refusal, "EXEC")
 	}
-	c.expect(":0\r\n", "EXISTS", "a", "b")
+	c.expect(":0\r\n", "EXISTS", "a")
+	c.expect(":0\r\n", "EXISTS", "b")
 	c.expect("+OK\r\n", "MSET", "{a}1", "1", "{a}2", "2")
 	c.expect("+OK\r\n", "RENAME", "{a}1", "{a}3")
-	c.expect("+OK\r\n", "SET", "b", "3")
-	c.expect("*3\r\n$1\r\n2\r\n$1\r\n1\r\n$1\r\n3\r\n", "MGET", "{a}2", "{a}3", "b")
-	c.expect(":2\r\n", "TOUCH", "{a}2", "b")
-	c.expect(":3\r\n", "DEL", "{a}2", "{a}3", "b")
+	c.expect("*2\r\n$1\r\n2\r\n$1\r\n1\r\n", "MGET", "{a}2", "{a}3")
+	c.expect(":2\r\n", "DEL", "{a}2", "{a}3")
 	m.level = protocol.Level2
 	c.expect("+OK\r\n", "MSET", "a", "1", "b", "2")
 }
@@ -315,51 +315,26 @@ func TestManyScriptsShareRequests(t *testing.T) {
 	}
 }
 
-// TestMoreThanARequestTakes checks that a command such as MGET runs key by key if the cluster refuses it as a whole,
-// and that it keeps its position in the order.
+// TestMoreThanARequestTakes checks that a command such as MGET is refused if it does not fit into one request, or if the
+// cluster refuses it as a whole. Key by key, it would not be atomic.
 func TestMoreThanARequestTakes(t *testing.T) {
 	s, m := startModel(t, 64, nil)
-	refusedCount := 0
 	m.fail = func(req *flotillav1.Request) (*flotillav1.Response, error) {
-		m.mu.Lock()
 		if len(req.Ops) > 5 {
-			refusedCount++
-			m.mu.Unlock()
 			return &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: "the answer is too large"}, nil
 		}
-		m.mu.Unlock()
 		return nil, nil
 	}
 	c := dial(t, s.Addr().String())
-	var in, want strings.Builder
-	add := func(reply string, args ...string) {
-		in.WriteString(array(args...))
-		want.WriteString(reply)
-	}
-	for _, tag := range []string{"", "{tag}"} {
-		var keys []string
-		values := "*40\r\n"
-		for i := range 40 {
-			keys = append(keys, fmt.Sprint(tag, "k", i))
-			values += fmt.Sprintf("$%d\r\n%d\r\n", len(fmt.Sprint(i)), i)
-			add("+OK\r\n", "SET", keys[i], fmt.Sprint(i))
+	c.expect("+OK\r\n", "MSET", "a", "1", "b", "2")
+	opsMax, _ := s.requestMax()
+	for _, name := range []string{"MGET", "EXISTS", "TOUCH", "DEL", "UNLINK"} {
+		for _, keys := range [][]string{{"a"}, {"a", "b"}} {
+			c.expect("-UNSUPPORTED the answer is too large\r\n", append([]string{name}, slices.Repeat(keys, 6)...)...)
+			c.expectPrefix("-UNSUPPORTED the request has more than", name+strings.Repeat(" "+strings.Join(keys, " "), opsMax+1))
 		}
-		add(values, append([]string{"MGET"}, keys...)...)
-		add(":40\r\n", append([]string{"EXISTS"}, keys...)...)
-		add(":40\r\n", append([]string{"DEL"}, keys...)...)
-		add(":0\r\n", append([]string{"TOUCH"}, keys...)...)
 	}
-	c.send(in.String())
-	got := make([]byte, want.Len())
-	if _, err := io.ReadFull(c.r, got); err != nil || string(got) != want.String() {
-		t.Errorf("the replies are %q (read error %v), want %q", got, err, want.String())
-	}
-	if refusedCount < 8 {
-		t.Errorf("%d requests were refused, want at least 8", refusedCount)
-	}
-	if divided := s.Stats().Divided; divided != 8 {
-		t.Errorf("%d commands are counted as divided, want 8", divided)
-	}
+	c.expect(":2\r\n", "EXISTS", "a", "b")
 }
 
 // TestLargeTransactions checks that a transaction above a limit has no effect, and that its error names the limit.

@@ -13,7 +13,7 @@
 //   - The feature level says which features all nodes support. It rises when an operator finishes an upgrade.
 //   - A leader is the leader of the Raft group that serves a key. A Run is an operation that asks the
 //     leader to run a Redis command.
-//   - A part is the operations of one command that travel together. Most commands have one part.
+//   - A part is the operations of one command that travel together. Only a transaction has several parts.
 //   - A slot holds the reply to one command until it is written. The slots of Redis Cluster are called hash slots.
 //   - A fault, or error line, is the text of an error reply. "" means no error.
 //   - A receipt is what the prefix ONCE stores of a command to detect a duplicate: its reply and a digest of its arguments.
@@ -55,7 +55,6 @@
 //	          lonereply.go               Which replies need no writer?
 //	          replies.go                 How do replies stay in order, and how much memory may they take?
 //	          stats.go, forwarding.go    What is counted?
-//	          divisions.go               Which commands were not atomic?
 //	          replyslot.go, inbox.go     What does the server know about one reply? Which messages wait?
 //	input     input.go                   When has a command arrived?
 //	          hangup.go                  Has the client gone?
@@ -65,7 +64,7 @@
 //	          login.go                   Which user does a connection have?
 //	          rate.go                    How many commands and bytes are there per second?
 //	          ops.go, backend.go         How does an operation look? How does a request reach the cluster?
-//	          patience.go                Which requests start over after a timeout?
+//	          scanoutage.go              What does a scan get if its shard is unavailable?
 //	          impossiblekeys.go          Which names cannot be keys?
 //	          errors.go, command.go      Which error does a client get? What is a row of the command table?
 //
@@ -131,9 +130,8 @@
 //   - Commands with several keys and MULTI with EXEC are atomic, and their values are from one point in time.
 //     WATCH remembers the versions of keys, and EXEC compares them in the same request. For absent keys,
 //     see absentkeys.go.
-//   - There are two exceptions: a command has more keys or values than a request may have, or its keys
-//     are in different shards and the cluster has a feature level below 2. Then MGET, EXISTS, TOUCH,
-//     DEL and UNLINK work key by key, and all other commands are refused.
+//     A command is refused if it has more keys or values than a request may have, or if its keys are in different
+//     shards below feature level 2.
 //   - Outside MULTI and scripts, DBSIZE, KEYS and FLUSHALL work shard by shard.
 //   - An error that begins with NOTAPPLIED means that the command had no effect and may succeed later.
 //     If that is not certain, the error begins with "UNKNOWN outcome unknown". No error makes a client
@@ -144,7 +142,7 @@
 //     may take that long for each 16 MiB.
 //   - SCAN returns every key that exists from its beginning to its end. It repeats keys only after a lost cursor
 //     (see package cursors), or at the finder port. Every number is a valid cursor.
-//   - A step of a scan command waits for its shard for a minute, and so does its pipeline; see patience.go.
+//   - While its shard is unavailable, a scan command gets empty pages instead of errors; see scanoutage.go.
 //
 // # Limits
 //

@@ -97,8 +97,6 @@ func partialFailure(fault string) string {
 	switch {
 	case leavesOutcomeOpen(fault):
 		return fault
-	case fault == errReplyTooLarge:
-		return unknownOutcome("the reply would be larger than 64 MiB")
 	case !wasNotApplied:
 		reason = withoutCode(fault)
 	}

@@ -205,7 +205,8 @@ func heapBytes() int {
 
 // TestManyKeys sends commands with more keys than a connection may have operations in progress.
 func TestManyKeys(t *testing.T) {
-	s, _ := startModel(t, 256, nil)
+	s, m := startModel(t, 256, nil)
+	m.level = protocol.Level3
 	c := dial(t, s.Addr().String())
 	keys := []string{"EXISTS"}
 	for i := range 3 * pipeline.OpsMax {
@@ -676,17 +677,11 @@ func TestAFailureInPart(t *testing.T) {
 			return nil, nil
 		}
 		c := dial(t, s.Addr().String())
-		c.expect("+OK\r\n", "SET", "{up}", "v")
-		// At level 1, keys in different shards are deleted one by one.
-		m.level = 1
 		const partialError = "-UNKNOWN outcome unknown: it failed for some of its keys: the group has no quorum; check the data before you repeat the command\r\n"
-		c.expect(partialError, "DEL", "{down}", "{up}")
-		c.expect("$-1\r\n", "GET", "{up}")
 		c.expect(partialError, "FLUSHALL")
 		c.expect("-NOTAPPLIED the group has no quorum\r\n", "DEL", "{down}")
 		c.expect("-NOTAPPLIED the group has no quorum\r\n", "MGET", "{up}", "{down}")
 		c.expect("+OK\r\n", "SET", "{up}", "v")
-		m.level = protocol.Level2
 		c.expect("-NOTAPPLIED the group has no quorum\r\n", "DEL", "{down}", "{up}")
 		c.expect("$1\r\nv\r\n", "GET", "{up}")
 	})

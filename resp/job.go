@@ -19,9 +19,6 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// partsMax bounds the parts of a command that are pushed at once.
-const partsMax = 4 << 10
-
 // Errors of several commands.
 const (
 	errSyntax                 = "ERR syntax error"
@@ -39,7 +36,7 @@ func errUpgradeFirst(what string) string {
 var errKeyLength = fmt.Sprintf(unsupported+"a key has 1 to %d bytes", limits.KeyBytesMax)
 
 // job is the command that a connection's reader is working on. A handler either sets the reply, or
-// adds parts whose results become the reply.
+// adds a part whose results become the reply.
 type job struct {
 	c    *conn
 	cmd  *command
@@ -50,13 +47,16 @@ type job struct {
 	// dst points to the reply in slot, or to an element of EXEC's reply.
 	dst *reply.Reply
 	// exec is set while EXEC runs its commands.
-	exec  *execBuilder
-	parts []pipeline.Part
+	exec *execBuilder
+	// part is what the command sends outside EXEC. Its Op is nil if it sends nothing.
+	part  pipeline.Part
 	spare spareOps
 	// isQuestion is true if a script has called the command. There is then no connection and no slot; see questions.go.
 	isQuestion bool
 	// mayHaveRun is set by runRequests, unless all its requests were refused.
 	mayHaveRun bool
+	// hasMetOutage is true if the last call of runRequests has failed only because shards are unavailable for now.
+	hasMetOutage bool
 
 	// pendingExec is the transaction to push. EXEC sets it and the following fields.
 	pendingExec *execBuilder
@@ -179,41 +179,31 @@ func (j *job) partOn(shards []shardmap.ShardID) pipeline.Part {
 	return pipeline.Part{Shard: shards[0], OtherShards: shards[1:], Groups: j.c.server.groups(shards)}
 }
 
-// addPerKey adds one operation per key. The operations are atomic, unless they exceed the limits of a request or the feature
-// level is too low. The reply starts as the value initial, and the results fill it in.
+// addPerKey adds one operation per key. They take effect together, or the command is refused. The reply starts as the
+// value initial, and the results fill it in.
 func (j *job) addPerKey(keys [][]byte, s shape, isWrite bool, initial reply.Reply, newOp func(key []byte) *flotillav1.Op) {
 	keys = j.storedKeys(keys)
 	shards, ok := j.shardsOf(keys)
-	if !ok {
+	if !ok || !j.mayCrossShards(shards) {
+		return
+	}
+	bytes := argsBytes(keys)
+	// EXEC checks the size of its whole request.
+	if j.exec == nil && !j.fitsRequest(len(keys), bytes) {
 		return
 	}
 	j.reply(initial)
-	bytes := argsBytes(keys)
-	opsMax, bytesMax := j.c.server.requestMax()
-	fitsOneRequest := len(keys) <= opsMax && bytes <= bytesMax && (len(shards) == 1 || j.c.server.allowsCrossShard())
-	if fitsOneRequest || j.exec != nil {
-		ops := make([]*flotillav1.Op, len(keys))
-		for i, key := range keys {
-			ops[i] = newOp(key)
-		}
-		p := j.partOn(shards)
-		p.IsWrite = isWrite
-		p.Bytes = bytes
-		p.Op = ops[0]
-		p.MoreOps = ops[1:]
-		p.Divisible = true
-		p.Target.Shape = s
-		j.add(p)
-		return
-	}
-	j.c.server.stats.divisions.add(j.cmd, len(keys), j.c.nc.RemoteAddr())
+	ops := make([]*flotillav1.Op, len(keys))
 	for i, key := range keys {
-		shard, _ := j.shard(key)
-		j.add(pipeline.Part{
-			Shard: shard, IsWrite: isWrite, Bytes: len(key) + opBytes, Op: newOp(key), Target: pipeline.Target{Shape: s, Index: int32(i)},
-			StaysApart: true, // A Run would set the whole reply.
-		})
+		ops[i] = newOp(key)
 	}
+	p := j.partOn(shards)
+	p.IsWrite = isWrite
+	p.Bytes = bytes
+	p.Op = ops[0]
+	p.MoreOps = ops[1:]
+	p.Target.Shape = s
+	j.add(p)
 }
 
 // read adds a read of one key, whose reply has the given shape.
@@ -359,7 +349,7 @@ func (j *job) receipt() *flotillav1.Once {
 	return &flotillav1.Once{Key: key, Id: j.once.id, Digest: j.once.digest, KeepMs: j.once.keepMs, KeepsErrors: j.exec != nil || j.cmd.Group == "scripting"}
 }
 
-// add adds a part. Inside EXEC it goes into the transaction's request.
+// add adds the only part of a command. Inside EXEC it goes into the transaction's request.
 func (j *job) add(p pipeline.Part) {
 	p.Target.Slot = j.slot
 	p.Target.Reply = j.dst
@@ -377,11 +367,7 @@ func (j *job) add(p pipeline.Part) {
 	if p.FitsFrame() {
 		p.FrameGroup = j.c.server.frameGroup(p.Shard)
 	}
-	j.parts = append(j.parts, p)
-	if len(j.parts) >= partsMax {
-		j.push(false /* isLast */)
-		j.c.pipe.submitAndWait()
-	}
+	j.part = p
 }
 
 // execBuilder collects the operations of a transaction in one request.
@@ -421,8 +407,8 @@ func (e *execBuilder) kindIf(condition bool) string {
 	return strings.Join(e.commands, " ")
 }
 
-// push passes the parts to the pipe. isLast is true if the command has no further parts.
-func (j *job) push(isLast bool) {
+// push passes the command to the pipe.
+func (j *job) push() {
 	if e := j.pendingExec; e != nil {
 		j.pendingExec = nil
 		j.c.pipe.pushTransaction(j.slot, e.request, e.shards, e.kindIf(e.wakesOthers), e.kindIf(e.roams))
@@ -432,21 +418,16 @@ func (j *job) push(isLast bool) {
 		}
 		return
 	}
-	j.c.pipe.push(j.slot, j.parts, isLast)
-	for i := range j.parts {
-		if !j.parts[i].Copied {
-			j.spare = spareOps{}
-		}
+	if j.part.Op == nil {
+		j.c.pipe.push(j.slot, nil)
+		return
 	}
-	clear(j.parts)
-	j.parts = j.parts[:0]
-	if cap(j.parts) > partsKept && isLast {
-		j.parts = nil
+	j.c.pipe.push(j.slot, &j.part)
+	if !j.part.Copied {
+		j.spare = spareOps{}
 	}
+	j.part = pipeline.Part{}
 }
-
-// partsKept is the largest capacity of job.parts that is kept between commands.
-const partsKept = 64
 
 // always returns a handler that replies with r.
 func always(r reply.Reply) func(*job) { return func(j *job) { j.reply(r) } }

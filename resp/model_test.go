@@ -74,7 +74,7 @@ type modelEntry struct {
 const modelGroups = 4
 
 // modelResponseMax is the size limit of a response, as in a real cluster.
-const modelResponseMax = 32 << 20
+const modelResponseMax = limits.RequestResultBytesMax
 
 // newModel returns a model at feature level 2 with the given numbers of shards and worker goroutines.
 func newModel(shards, workers int) *model {
@@ -265,7 +265,8 @@ func (m *model) check(req *flotillav1.Request) error {
 	if len(req.Ops) == 0 {
 		return fmt.Errorf("no ops")
 	}
-	if n := len(req.Ops) + len(req.Otherwise) + len(req.Compares); n > 16_384 {
+	opsMax, _ := limits.RequestLimitsAt(m.level)
+	if n := len(req.Ops) + len(req.Otherwise) + len(req.Compares); n > opsMax {
 		return fmt.Errorf("%d operations and compares", n)
 	}
 	keys := requestKeys(req)

@@ -30,10 +30,10 @@ func TestAnOfferDoesNotExtendTheTimeout(t *testing.T) {
 		p.replies.recorder.stats = new(stats)
 		s, _ := p.newSlot(demand{})
 		put := &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte("k")}}}
-		p.push(s, []pipeline.Part{{
+		p.push(s, &pipeline.Part{
 			OtherShards: []shardmap.ShardID{1}, IsWrite: true, Op: put, MoreOps: []*flotillav1.Op{put},
 			Target: pipeline.Target{Slot: s, Reply: &s.reply, Shape: shapeNone},
-		}}, true /* isLast */)
+		})
 		p.flush()
 		for slots := []*slot(nil); len(slots) == 0; {
 			var requests []*request

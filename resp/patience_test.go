@@ -120,7 +120,7 @@ func playOutage(t *testing.T, seed uint64) {
 			commands <- sentCommand{p.arrival.ReceivedAt, fmt.Sprintf("a command on shards %d%v", shard, part.OtherShards), allDown}
 			s, _ := p.newSlot(demand{})
 			part.Target = pipeline.Target{Slot: s, Reply: &s.reply, Shape: shapeNone}
-			p.push(s, []pipeline.Part{part}, true /* isLast */)
+			p.push(s, &part)
 		}
 		p.flush()
 		time.Sleep(randomUpTo(2 * gap))

@@ -184,7 +184,7 @@ func (c *conn) protocolFault(err error) {
 	if s, _ := c.pipe.newSlot(demand{}); s != nil {
 		s.silent = c.session.mute != muteNone
 		s.reply = reply.Error(err.Error())
-		c.pipe.push(s, nil, true /* isLast */)
+		c.pipe.push(s, nil)
 	}
 }
 
@@ -239,7 +239,7 @@ func (c *conn) run(args [][]byte) bool {
 	if len(args) > 1 {
 		s.call.firstArg = args[1]
 	}
-	j.push(true /* isLast */)
+	j.push()
 	return !c.quits
 }
 

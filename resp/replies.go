@@ -119,9 +119,6 @@ func (r *replies) opsDone(s *slot, n int) {
 		r.grants.leave(s.grant)
 		s.grant = nil
 	}
-	if s.fault != "" && s.applied {
-		s.fault = partialFailure(s.fault)
-	}
 }
 
 // valueRead counts a value that has arrived, and adjusts the estimate.

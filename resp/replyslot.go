@@ -42,6 +42,11 @@ type slot struct {
 	// script is the script that the command runs, if any.
 	script *script.Script
 
+	// outageCursor is not 0 if the command scans a collection. It leads to the same place; see scanoutage.go.
+	outageCursor uint64
+	// isBriefScan is true if that scan waits only for scanWait.
+	isBriefScan bool
+
 	// messages, if set, are written instead of a reply.
 	messages []*message
 	// isAnnounced is true if later messages must not overtake this reply; see pipe.announce.

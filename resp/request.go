@@ -31,4 +31,4 @@ func newRequest() *pipeline.Request {
 func requestOf(r *pipeline.Request) *request { return r.Owner.(*request) }
 
 // firstSlot returns the slot of the request's earliest command.
-func (r *request) firstSlot() *slot { return r.FirstSlot().(*slot) }
+func (r *request) firstSlot() *slot { return r.Slot(0).(*slot) }

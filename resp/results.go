@@ -131,6 +131,8 @@ func (r *request) fillReplies(replies *replies, c *cluster, out *pipeline.Output
 			s.reply = reply.NullArray()
 		case endedPart.Outcome == pipeline.Malformed:
 			s.fail(errBadResponse)
+		case s.outageCursor != 0 && isOutage(c.backend.Map(), endedPart.Shard, resp, err):
+			s.reply = scanPage(s.outageCursor, nil)
 		case endedPart.IsRead && r.IsWrite && (code == flotillav1.Code_UNKNOWN || code == flotillav1.Code_SESSION_EXPIRED):
 			s.fail(errReadUnanswered)
 		default:
@@ -140,10 +142,6 @@ func (r *request) fillReplies(replies *replies, c *cluster, out *pipeline.Output
 	}
 	if found != (keysFound{}) {
 		replies.recorder.countKeys(found)
-	}
-	for i := range out.DividedParts {
-		call := &itemOf(&out.DividedParts[i]).slot.call
-		replies.recorder.stats.divisions.add(call.cmd, int(call.argCount)-1, replies.recorder.nc.RemoteAddr())
 	}
 	for i := range out.RefusedParts {
 		if s := itemOf(&out.RefusedParts[i]).slot.script; s != nil {
@@ -178,7 +176,7 @@ type item struct {
 	slot *slot
 	// dst points to slot.reply or to one of its elements.
 	dst *reply.Reply
-	// index is the position of the first result in dst.List. For TTL and its variants, it is the key's ownership.Check.
+	// index is the key's ownership.Check, for TTL and its variants.
 	index int32
 	shape shape
 }
@@ -191,7 +189,7 @@ func itemOf(t *pipeline.Target) item {
 func (it *item) fill(replies *replies, c *cluster, results []*flotillav1.Result) {
 	if it.shape == shapeElement {
 		for i, r := range results {
-			it.fillElement(replies, r, int(it.index)+i)
+			it.fillElement(replies, r, i)
 		}
 		return
 	}

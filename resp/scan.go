@@ -3,7 +3,6 @@ package resp
 import (
 	"math/rand/v2"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -103,24 +102,28 @@ func runScan(j *job) {
 	w.MayMerge = cursor == 0 && j.mayMerge(scan.Database, scan.Prefix)
 	var reserved reservation
 	defer reserved.release(j.c.owner)
-	if !w.fill(&reserved) {
-		return
-	}
-	keys := slices.DeleteFunc(w.Names, func(key []byte) bool { return !o.matches(key) || !j.includesKey(covered.coverage, key) })
-	if keys, ok = j.filterByType(keys, o.kind); !ok {
-		return
-	}
-	next := uint64(0)
+	keys, ok := w.readPage(&o, covered.coverage, &reserved)
 	switch {
+	case !ok && !j.hasMetOutage: // The reply is an error.
+	case !ok && cursor != 0:
+		j.reply(scanPage(cursor, nil))
+	case !ok:
+		j.reply(scanPage(table.Issue(scan, cursor, covered.positionAt(from.Place)), nil))
 	case !covered.followSlots(j, scan.Prefix):
-		next = table.Issue(scan, cursor, cursors.Position{})
+		j.reply(scanPage(table.Issue(scan, cursor, cursors.Position{}), keys))
 	case w.IsAtEnd():
-	case covered.coverage == allKeys:
-		next = table.Issue(scan, cursor, cursors.Position{Place: w.Place})
+		j.reply(scanPage(0, keys))
 	default:
-		next = table.Issue(scan, cursor, cursors.Position{Place: w.Place, Share: covered})
+		j.reply(scanPage(table.Issue(scan, cursor, covered.positionAt(w.Place)), keys))
 	}
-	j.reply(reply.Array(reply.Text(strconv.FormatUint(next, 10)), reply.Bulks(keys)))
+}
+
+// positionAt returns the position from which a scan of the share continues at a place.
+func (s *share) positionAt(place shardscan.Place) cursors.Position {
+	if s.coverage == allKeys {
+		return cursors.Position{Place: place}
+	}
+	return cursors.Position{Place: place, Share: *s}
 }
 
 // keyWalk reads one page of the keys that a client may read.
@@ -165,6 +168,15 @@ func (w *keyWalk) fill(reserved *reservation) bool {
 			return ok
 		}
 	}
+}
+
+// readPage returns the keys of the page that match the options. If it returns false, the reply is an error.
+func (w *keyWalk) readPage(o *scanOptions, c coverage, reserved *reservation) (keys [][]byte, ok bool) {
+	if !w.fill(reserved) {
+		return nil, false
+	}
+	keys = slices.DeleteFunc(w.Names, func(key []byte) bool { return !o.matches(key) || !w.j.includesKey(c, key) })
+	return w.j.filterByType(keys, o.kind)
 }
 
 // filterByType returns the keys whose values have the given type. It queries the shards, because scans do not return

@@ -222,8 +222,6 @@ type stats struct {
 	refused requests.Counter
 	// slow counts the commands that took at least requests.SlowTime. It is never reset.
 	slow atomic.Uint64
-	// divisions is never reset.
-	divisions divisions
 	// slowThresholdUs is the slow log threshold in microseconds, or -1 if the log is disabled.
 	slowThresholdUs atomic.Int64
 	slowLog         requests.Latest[slowCommand]
@@ -255,8 +253,6 @@ type Stats struct {
 	SlowSubscribers int64
 	// Slow counts commands that took requests.SlowTime or longer. It is never reset.
 	Slow uint64
-	// Divided counts commands that ran key by key, and so were not atomic. It is never reset.
-	Divided uint64
 }
 
 // Stats returns the counters.
@@ -272,7 +268,6 @@ func (s *Server) Stats() Stats {
 		ProtocolErrors:  s.stats.protocolErrors.Load(),
 		SlowSubscribers: s.stats.slowSubscribers.Load(),
 		Slow:            s.stats.slow.Load(),
-		Divided:         s.stats.divisions.total(),
 	}
 }
 

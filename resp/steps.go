@@ -34,16 +34,13 @@ func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Respons
 		defer j.c.input.stopAhead()
 	}
 	owner := j.c.owner
+	j.hasMetOutage = false
 	done := make(chan *step, len(requests))
 	steps := make([]step, len(requests))
 	for i, req := range requests {
 		s := &steps[i]
-		*s = step{pipe: j.c.pipe, done: done}
+		*s = step{pipe: j.c.pipe, done: done, isScan: j.is("scan")}
 		s.attempt = attempt{lane: s.pipe.lane, req: req, owner: s, client: owner, isRead: !slices.ContainsFunc(req.Ops, wire.IsWrite)}
-		// If an earlier command has waited for the shard in vain, this one fails fast.
-		if s.pipe.timeLeft(s.shards()) > 0 {
-			s.attempt.patience = s.pipe.patienceFor(j.cmd)
-		}
 		s.offer = j.c.server.pool.offer(!s.attempt.isRead)
 		s.start(max(s.offer, owner.Allowance()))
 	}
@@ -71,11 +68,24 @@ func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Respons
 			fault = j.reread(&steps[i])
 		}
 		if fault != "" {
+			j.hasMetOutage = hasOnlyOutages(steps)
 			return nil, j.failed(fault)
 		}
 		responses[i] = steps[i].resp
 	}
 	return responses, true
+}
+
+// hasOnlyOutages reports whether some steps have failed, and all of them because of an outage.
+func hasOnlyOutages(steps []step) bool {
+	hasOutage := false
+	for i := range steps {
+		if steps[i].fault != "" && !steps[i].isOutage {
+			return false
+		}
+		hasOutage = hasOutage || steps[i].isOutage
+	}
+	return hasOutage
 }
 
 // reread waits for memory, and then retries a step whose response was dropped.
@@ -113,6 +123,8 @@ type step struct {
 	resp    *flotillav1.Response
 	fault   string
 	done    chan *step
+	// isScan is true for a request of SCAN, and isOutage if the fault may pass; see scanoutage.go.
+	isScan, isOutage bool
 	// offer is the response size limit from pool.offer. droppedBytes is the size of a response that was dropped.
 	offer, droppedBytes int
 }
@@ -120,7 +132,11 @@ type step struct {
 // start submits the request. replyBytesMax limits the size of the response.
 func (s *step) start(replyBytesMax int) {
 	s.attempt.req.ReplyBytes = uint64(replyBytesMax)
-	s.attempt.start(max(s.pipe.timeLeft(s.shards()), stepTimeMin) + limits.ExtraTime(s.droppedBytes))
+	limit := max(s.pipe.timeLeft(s.shards()), stepTimeMin)
+	if s.isScan {
+		limit = min(limit, scanWait)
+	}
+	s.attempt.start(limit + limits.ExtraTime(s.droppedBytes))
 }
 
 func (s *step) shards() []shardmap.ShardID {
@@ -140,6 +156,7 @@ func (s *step) answered(resp *flotillav1.Response, err error) {
 	}
 	s.resp = resp
 	s.fault = faultText(resp, err)
+	s.isOutage = s.fault != "" && isOutage(s.pipe.cluster.backend.Map(), s.shards()[0], resp, err)
 	if s.fault == "" && len(resp.Results) != len(s.attempt.req.Ops) {
 		s.fault = errBadResponse
 	}

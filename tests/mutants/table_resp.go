@@ -13,7 +13,7 @@ func respMutants() []*mutant {
 		{
 			name:    "failure-after-partial-effect-reported-as-no-effect",
 			breaks:  `an answer says "no effect" only if no part of the command had one`,
-			changes: in("resp/replies.go", `if s.fault != "" && s.applied {`, `if false {`),
+			changes: in("resp/keyspace.go", "} else if j.mayHaveRun {", "} else if false {"),
 			killers: by(resp, "TestAFailureInPart"),
 		},
 		{

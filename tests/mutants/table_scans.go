@@ -164,8 +164,8 @@ func scanMutants() []*mutant {
 		},
 		{
 			name:    "scan-fails-after-one-timeout",
-			breaks:  "a step of a scan waits for a shard that is unavailable for some seconds",
-			changes: in("resp/patience.go", "time.Now().Add(scanWaitMax)", "time.Now()"),
+			breaks:  "a step of a scan returns an empty page while its shard is unavailable",
+			changes: in("resp/scanoutage.go", "return len(group.Members) > 0", "return len(group.Members) < 0"),
 			killers: by("./resp", "TestAScanOutlastsAnOutage"),
 		},
 		{

@@ -107,6 +107,43 @@ func TestAScanOutlivesItsNode(t *testing.T) {
 	})
 }
 
+// The groups have no majority for longer than any timeout, from the first step on.
+func TestScansOutlastALostMajority(t *testing.T) {
+	runScenario(t, fault{}, "k", func(s *scenario) {
+		const keys = 700
+		putNumbered(s.t, s.Cluster, "inode%d", keys, nil)
+		c, add := s.dial(0), []any{"SADD", "set"}
+		for i := range keys {
+			add = append(add, i)
+		}
+		_, err := c.do(add...)
+		mustSucceed(s.t, err)
+		ofKeys, ofSet := newScanRecord(s.t), newScanRecord(s.t)
+		stepKeys := func() { ofKeys.add(c.do("SCAN", ofKeys.cursor, "MATCH", "inode*", "COUNT", 100)) }
+		stepSet := func() { ofSet.add(c.do("SSCAN", "set", ofSet.cursor)) }
+		s.Kill(1)
+		s.Kill(2)
+		for range 40 {
+			began := time.Now()
+			stepKeys()
+			stepSet()
+			if took := time.Since(began); ofKeys.hasEnded() || ofSet.hasEnded() || took > 4*time.Second {
+				s.t.Fatalf("got the cursors %s and %s after %v, want both scans to go on in time", ofKeys.cursor, ofSet.cursor, took)
+			}
+		}
+		s.Start(1)
+		s.Start(2)
+		for !ofKeys.hasEnded() {
+			stepKeys()
+		}
+		for !ofSet.hasEnded() {
+			stepSet()
+		}
+		ofKeys.expect(keys, 0)
+		ofSet.expect(keys, 0)
+	})
+}
+
 // steppingCursor is at the beginning of a scan, and makes a script take steps.
 const steppingCursor = "992"
 

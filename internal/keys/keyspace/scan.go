@@ -5,6 +5,8 @@ import (
 	"slices"
 
 	"github.com/cespare/xxhash/v2"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
 // scanPageMin is the minimum number of elements in a page of a scan. In this file, a page is the reply to one scan
@@ -57,9 +59,21 @@ func cursorAt(position uint64) uint64 { return position>>cursorShift<<cursorShif
 // beginning of the collection.
 func ShortCursor(cursor uint64) uint64 { return cursor >> cursorShift }
 
-// LongCursor is the inverse of ShortCursor. It returns other cursors as they are.
+// StartCursor returns a cursor other than 0 that leads to the beginning of a collection. The short one is 1, at which no
+// page ends. Release 0.8.0 would skip the lowest position there, so it gets a long one.
+func StartCursor(level uint32) uint64 {
+	if level < protocol.Level9 {
+		return 1 << (63 - cursorShift)
+	}
+	return 1
+}
+
+// LongCursor is the inverse of ShortCursor. It returns 0 for a StartCursor, and other cursors as they are.
 func LongCursor(cursor uint64) uint64 {
-	if cursor < 1<<(63-cursorShift) {
+	switch {
+	case cursor == StartCursor(protocol.Level8), cursor == StartCursor(protocol.Level9):
+		return 0
+	case cursor < 1<<(63-cursorShift):
 		return cursor << cursorShift
 	}
 	return cursor

@@ -91,7 +91,6 @@ func statsSeries() []series {
 	count("pubsub_delivered_total", "Messages passed to clients of this node, counted for each subscription.", func(s Stats) uint64 { return s.PubSub.Delivered })
 	count("pubsub_dropped_total", "Published messages that did not reach another node, counted for each node, or that reached this one too late to keep their order.", func(s Stats) uint64 { return s.PubSub.Dropped })
 	count("pubsub_slow_subscribers_total", "Clients disconnected because they read their messages too slowly.", func(s Stats) uint64 { return uint64(s.RESP.SlowSubscribers) + s.PubSub.SlowListeners })
-	count("redis_divided_commands_total", "Commands such as MGET and DEL that did not fit into one request, so that they ran key by key and were not atomic.", func(s Stats) uint64 { return s.RESP.Divided })
 	gauge("apply_lag_entries", "Entries that are committed but not applied.", func(s Stats) float64 { return float64(s.ApplyLag) })
 	return all
 }

@@ -43,8 +43,6 @@ type Output struct {
 	RefusedParts []Target
 	// EndedTrials lists the trials that have ended early. They will be sent again as writes.
 	EndedTrials []Target
-	// DividedParts lists the parts that are sent again in pieces, and so are no longer atomic.
-	DividedParts []Target
 
 	// decoded backs the results of a frame. Its elements are reused.
 	decoded []*flotillav1.Result
@@ -61,12 +59,10 @@ func (o *Output) Reset() {
 	o.EndedParts = o.EndedParts[:0]
 	o.RefusedParts = nil
 	o.EndedTrials = nil
-	o.DividedParts = nil
 	o.decoded = o.decoded[:0]
 }
 
-// EndedPart reports the end of a part. A part that was divided ends in several pieces, whose operation counts add up to
-// that of the part.
+// EndedPart reports the end of a part.
 type EndedPart struct {
 	Target Target
 	// Results has one result per operation if Outcome is Done. It is valid until Output.Reset.

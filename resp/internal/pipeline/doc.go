@@ -14,7 +14,7 @@
 //
 // # Terms
 //
-//   - A part ([Part]) holds operations of one command that take effect together. Most commands have one part.
+//   - A part ([Part]) holds operations of one command that take effect together. Only a transaction has several parts.
 //   - A Run is an operation that holds a Redis command for the leader to execute.
 //   - A trial is a script that is sent as a read, although it may turn out to write.
 //   - A wake-up is a command that can wake or notify other clients, such as LPUSH.

@@ -40,7 +40,7 @@ func TestOrder(t *testing.T) {
 		}
 	}
 	for _, event := range []string{
-		"frame", "spread request", "refusal", "invalid request", "divided part", "unmet condition", "timeout",
+		"frame", "spread request", "refusal", "invalid request", "unmet condition", "timeout",
 		"no time left", "dropped frame", "dropped response", "split response", "retry with memory", "no memory",
 		"combined request", "combined frame", "combined across shards", "refusal in a combined frame", "translated part", "message",
 		"trial that only reads", "trial that ends early", "trial that ends early in a combined request", "trial in a write",
@@ -241,7 +241,6 @@ func (m *model) addCommand() {
 		part.MayPublish = part.Wakeup == "eval"
 		c.mayPublish = part.MayPublish
 	}
-	part.Divisible = !part.IsRun && part.Wakeup == "" && m.oneIn(2) // No real wake-up is divisible.
 	if m.oneIn(10) {
 		c.wakeup = part.Wakeup
 		m.commands = append(m.commands, c)
@@ -357,7 +356,7 @@ func (m *model) resumeOne() {
 	}
 	r := m.p.Dropped.Pop()
 	for _, other := range m.p.Dropped.requests {
-		if first, later := r.FirstSlot().(*command), other.FirstSlot().(*command); later.id < first.id {
+		if first, later := r.Slot(0).(*command), other.Slot(0).(*command); later.id < first.id {
 			m.t.Fatalf("command %d got memory before command %d", first.id, later.id)
 		}
 	}
@@ -519,9 +518,6 @@ func (m *model) checkEnded(end EndedPart) {
 	if c.openOps < 0 || end.Outcome == Malformed || failedWithoutFault {
 		m.t.Fatalf("command %d ended with outcome %d, and has %d operations left", c.id, end.Outcome, c.openOps)
 	}
-	if end.Target.Index > 0 {
-		m.events["divided part"]++
-	}
 	m.countIf("translated part", end.RanAsRun)
 	if c.isTrial && end.IsRead && slices.Contains(m.writes[c.keys[0]], c.id) {
 		m.t.Fatalf("trial %d has written, but has ended as a read", c.id)
@@ -532,7 +528,7 @@ func (m *model) checkEnded(end EndedPart) {
 	if end.Outcome == Done && !end.RanAsRun && len(end.Results) != int(end.Ops) {
 		m.t.Fatalf("command %d got %d results, want %d", c.id, len(end.Results), end.Ops)
 	}
-	keys := c.keys[end.Target.Index:]
+	keys := c.keys
 	for _, result := range end.Results {
 		for field := range strings.FieldsSeq(string(result.Value)) {
 			key, id, _ := strings.Cut(field, "=")

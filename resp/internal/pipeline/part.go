@@ -16,7 +16,7 @@ import (
 // OpBytes is the approximate size of an operation without its key and value.
 const OpBytes = 24
 
-// Part holds operations of a command that take effect together. Most commands have exactly one part.
+// Part holds operations of a command that take effect together. Only a transaction has several parts.
 type Part struct {
 	// Shard is the lowest shard of the part's keys.
 	Shard shardmap.ShardID
@@ -39,8 +39,6 @@ type Part struct {
 	IsRun bool
 	// IsTrial is true for a wake-up that is first sent as a read; see trials.go. IsWrite is set too.
 	IsTrial bool
-	// Divisible is true if the operations may take effect one by one when they cannot take effect together.
-	Divisible bool
 	// Copied is set by Add if it has encoded the operations into a frame. The caller may then reuse them.
 	Copied bool
 	// StaysApart is true if the part must not travel with parts of another kind; see combine.go.
@@ -70,7 +68,7 @@ type Target struct {
 	Slot any
 	// Reply is the reply that the results fill in.
 	Reply *reply.Reply
-	// Index is the position of the first result in Reply.List. The pipeline adjusts it if it divides the part.
+	// Index belongs to the caller, as does Shape.
 	Index int32
 	Shape Shape
 }

@@ -118,9 +118,7 @@ type item struct {
 	ops   int32
 	// valueBytes is the estimated size of each value.
 	valueBytes int32
-	// divisible is true if the part has several operations, which may take effect one by one.
-	divisible bool
-	isTrial   bool
+	isTrial    bool
 	// mustWrite is true for a trial that has ended early.
 	mustWrite bool
 }
@@ -137,12 +135,12 @@ func (r *Request) IsFrame() bool { return r.framed }
 // PartCount returns the number of parts in the request.
 func (r *Request) PartCount() int { return len(r.items) }
 
-// FirstSlot returns the Target.Slot of the request's earliest command.
-func (r *Request) FirstSlot() any { return r.items[0].target.Slot }
+// Slot returns the Target.Slot of part i.
+func (r *Request) Slot(i int) any { return r.items[i].target.Slot }
 
 // IsSingleCommand reports whether all parts of the request belong to one command. Parts are in the order of their
 // commands, so it compares only the first and the last.
-func (r *Request) IsSingleCommand() bool { return r.FirstSlot() == r.items[len(r.items)-1].target.Slot }
+func (r *Request) IsSingleCommand() bool { return r.Slot(0) == r.Slot(len(r.items)-1) }
 
 // ValueBytes returns the estimated size of all values in the response.
 func (r *Request) ValueBytes() (bytes int) {
@@ -211,7 +209,6 @@ func (r *Request) add(part *Part, number uint64) {
 	it.first = int32(r.Ops)
 	it.ops = int32(part.Ops())
 	it.valueBytes = int32(part.ValueBytes)
-	it.divisible = part.Divisible && len(part.MoreOps) > 0
 	it.isTrial = part.IsTrial
 	r.hasTrials = r.hasTrials || part.IsTrial
 	r.staysApart = r.staysApart || part.StaysApart

@@ -5,8 +5,6 @@ import (
 	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
-	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -26,9 +24,6 @@ func (p *Pipeline) sendAgain(r *Request, items []item, a *Answer, out *Output) {
 		// Separate requests keep an invalid command from failing the others. After a dropped response, they let the
 		// caller fetch the next reply without also fetching many others.
 		pieces := p.split(r, a.Sharding)
-		if len(r.items) == 1 && len(r.Message.Ops) > 1 {
-			out.DividedParts = append(out.DividedParts, r.items[0].target)
-		}
 		if a.DroppedBytes > 0 {
 			for _, piece := range pieces {
 				piece.DroppedBytes = a.DroppedBytes/len(pieces) + 1
@@ -70,7 +65,7 @@ func (p *Pipeline) replace(r *Request, pieces []*Request) {
 // part turns an item back into a part with the given operations and size.
 func (it *item) part(ops []*flotillav1.Op, bytes int) Part {
 	return Part{
-		Shard: it.shard, Op: ops[0], MoreOps: ops[1:], Divisible: it.divisible, Bytes: bytes,
+		Shard: it.shard, Op: ops[0], MoreOps: ops[1:], Bytes: bytes,
 		ValueBytes: int(it.valueBytes), Target: it.target, IsTrial: it.isTrial,
 	}
 }
@@ -101,13 +96,10 @@ func (p *Pipeline) splitByShard(r *Request, items []item) (pieces []*Request) {
 }
 
 // splittable reports whether split can make smaller requests of r.
-func (r *Request) splittable() bool { return !r.sealed && (len(r.items) > 1 || r.items[0].divisible) }
+func (r *Request) splittable() bool { return !r.sealed && len(r.items) > 1 }
 
-// split returns one request for each part of r. If r has only one part, split divides that part.
+// split returns one request for each part of r.
 func (p *Pipeline) split(r *Request, sharding shardmap.Sharding) []*Request {
-	if len(r.items) == 1 {
-		return p.divide(r, sharding)
-	}
 	pieces := make([]*Request, len(r.items))
 	for i := range r.items {
 		pieces[i] = p.isolate(r, &r.items[i], sharding)
@@ -121,7 +113,7 @@ func (p *Pipeline) isolate(r *Request, it *item, sharding shardmap.Sharding) *Re
 	part := it.part(ops, r.Bytes)
 	piece := p.newRequest(r.IsWrite, r.IsRun)
 	piece.add(&part, it.number)
-	piece.sealed = !it.divisible
+	piece.sealed = true
 	if len(r.Shards) > 1 {
 		for _, op := range ops {
 			for _, key := range Keys(op) {
@@ -135,33 +127,6 @@ func (p *Pipeline) isolate(r *Request, it *item, sharding shardmap.Sharding) *Re
 		piece.Shards = append(piece.Shards, r.Shards[0])
 	}
 	return piece
-}
-
-// divide splits the only part of r into requests by shard and size. The command is then no longer atomic.
-func (p *Pipeline) divide(r *Request, sharding shardmap.Sharding) (pieces []*Request) {
-	// lastByShard holds the latest request for each shard.
-	lastByShard := make(map[shardmap.ShardID]*Request)
-	it, ops := &r.items[0], r.Message.Ops
-	for i, op := range ops {
-		key, _ := wire.OpKey(op)
-		part := it.part(ops[i:i+1], len(key)+OpBytes)
-		part.IsWrite = r.IsWrite
-		part.Shard = sharding.Shard(key)
-		part.Target.Index += int32(i)
-		if part.ValueBytes > 0 {
-			// The values did not fit into one response, so assume that they are large.
-			part.Bytes += max(part.ValueBytes, limits.RequestResultBytesMax/len(ops))
-		}
-		piece := lastByShard[part.Shard]
-		if piece == nil || !piece.accepts(&part) {
-			piece = p.newRequest(r.IsWrite, r.IsRun)
-			piece.Shards = append(piece.Shards, part.Shard)
-			lastByShard[part.Shard] = piece
-			pieces = append(pieces, piece)
-		}
-		piece.add(&part, it.number)
-	}
-	return pieces
 }
 
 // DroppedQueue is a queue of requests whose responses were dropped for lack of memory, in the order of their commands. They

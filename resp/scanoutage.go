@@ -1,0 +1,71 @@
+package resp
+
+import (
+	"cmp"
+	"strconv"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
+	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// Redis fails no scan, so programs mistake an error, or their own timeout, for the end. A garbage collector then deletes
+// what it has not seen. So a step whose shard is unavailable returns an empty page, with a cursor to the same place.
+
+// scanWait is how long a step of a scan waits for its shard. It is well below the read timeouts of clients.
+const scanWait = time.Second
+
+// isOutage reports whether a request for a shard has failed for a reason that may pass. Waiting does not bring back data
+// that is damaged, or that no group has.
+func isOutage(m *shardmap.Map, shard shardmap.ShardID, resp *flotillav1.Response, err error) bool {
+	kind := cmp.Or(refusals.Of(err), refusals.OfResponse(resp.GetRefusal(), resp.GetMessage()))
+	code := answerCode(resp, err)
+	// A read that travels with writes shares the fate of their session.
+	isTemporary := pipeline.IsRetryTimeout(code) || code == flotillav1.Code_SESSION_EXPIRED
+	if !isTemporary || kind == refusals.Damaged || m == nil {
+		return false
+	}
+	group, _ := m.Group(m.Shards[shard].Group)
+	return len(group.Members) > 0
+}
+
+func scanPage(cursor uint64, elements [][]byte) reply.Reply {
+	return reply.Array(reply.Text(strconv.FormatUint(cursor, 10)), reply.Bulks(elements))
+}
+
+// runCollectionScan runs HSCAN, SSCAN or ZSCAN.
+func runCollectionScan(j *job) {
+	// If the cursor is invalid, the leader returns the error.
+	if cursor, ok := commands.ParseCursor(j.arg(2)); ok && j.exec == nil {
+		j.slot.outageCursor = cmp.Or(cursor, keyspace.StartCursor(j.c.server.level()))
+		j.slot.isBriefScan = !asksForLargePage(j.args[3:])
+	}
+	runAtLeader(j)
+}
+
+// asksForLargePage reports whether the options of a scan have a large COUNT. Such a step keeps the time of other
+// commands, because it might never succeed within scanWait.
+func asksForLargePage(options [][]byte) bool {
+	for i := 1; i < len(options); i++ {
+		if count, _ := syntax.ParseInt(options[i]); syntax.IsWord(options[i-1], "count") && count > shardscan.CountMax {
+			return true
+		}
+	}
+	return false
+}
+
+func (r *request) hasOnlyBriefScans() bool {
+	for i := range r.PartCount() {
+		if !r.Slot(i).(*slot).isBriefScan {
+			return false
+		}
+	}
+	return true
+}
