@@ -52,7 +52,7 @@ func TestASuccessorWithoutTheRightsDoesNotUndoThem(t *testing.T) {
 	withSuccession(t, true /* isEncrypted */, func(s *succession) {
 		s.old.mustRun("backup create " + s.location)
 		time.Sleep(3 * time.Second)
-		s.recent.mustRun("backup restore "+s.location, "user set ops on ~* &* +@all", "backup create --take-over "+s.location)
+		s.recent.mustRun("backup restore --no-users "+s.location, "user set ops on ~* &* +@all", "backup create --take-over "+s.location)
 		third, from := s.startAnother(), " --cluster "+s.old.Map().GetClusterId()+" "+s.location
 		origin := []string{s.recent.Map().GetClusterId(), `do not include the users "app", "reader"`}
 		printed := third.expect("backup users"+from, exitOK, "rights were enforced")
@@ -68,7 +68,7 @@ func TestUnknownUsersMayHaveBeenEnforced(t *testing.T) {
 		s.old.mustRun(setOldBackupUser)
 		s.as(s.old, "backup").mustRun("backup create " + s.location)
 		s.recent.mustRun(setOldRestoreUser)
-		printed := s.as(s.recent, "restore").expect("backup restore "+s.location, exitOK, "may have enforced rights")
+		printed := s.as(s.recent, "restore").expect("backup restore --no-users "+s.location, exitOK, "may have enforced rights")
 		expectAll(s.t, printed, "a certificate without a user may do everything")
 		s.recent.mustRun("user set reader on %R~* +@read")
 		s.recent.expectStatusWarns(lacksEnforcement)
@@ -118,9 +118,11 @@ func TestADamagedRecordBringsNoUserBack(t *testing.T) {
 				name := time.Now().UTC().Format("2006-01-02T15-04-05.000Z")
 				tlstest.Replace(s.t, filepath.Join(s.dir, "records", name), []byte("damaged"))
 				s.recent.expect("backup users --cluster "+s.old.Map().GetClusterId()+" "+s.location, exitFailed, "the users are unknown")
+				s.recent.expect(s.takeOver(c.flags), exitFailed, name+", is damaged")
+				s.recent.protect("ops")
 				s.recent.expect(s.takeOver(c.flags), exitOK, name+", is damaged")
 				s.recent.expect("user get app", exitFailed, "no user")
-				s.recent.expectStatusWarns(lacksUsers, lacksEnforcement)
+				s.recent.expectStatusWarns(lacksUsers)
 			})
 		})
 	}
@@ -151,5 +153,6 @@ func TestARecordWithoutUsersHidesOlderOnes(t *testing.T) {
 		}
 		s.recent.expect("backup users "+s.location, exitFailed, "the users are unknown")
 		s.recent.expect("backup restore --users "+s.location, exitFailed, "the users are unknown")
+		s.recent.expect("backup restore --backup "+r.Name+" "+s.location, exitOK, "which stores none")
 	})
 }

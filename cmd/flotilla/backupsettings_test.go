@@ -11,12 +11,12 @@ func TestSuccessorsInheritKeyspaceNotifications(t *testing.T) {
 	)
 	restore := func(s *succession, user string) string {
 		s.old.mustRun("backup create " + s.location)
-		return s.as(s.recent, user).expect("backup restore "+s.location, exitOK, "restored")
+		return s.as(s.recent, user).expect("backup restore --no-users "+s.location, exitOK, "restored")
 	}
 	takeOver := func(s *succession, follower, user string) string {
 		s.follow(s.as(s.recent, follower))
 		s.old.mustRun("freeze")
-		return s.as(s.recent, user).expect(s.takeOver(""), exitOK, "")
+		return s.as(s.recent, user).expect(s.takeOver("--no-users"), exitOK, "")
 	}
 	for name, c := range map[string]struct {
 		replace func(*succession) (printed string)

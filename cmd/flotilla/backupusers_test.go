@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"crypto/tls"
+	"encoding/json"
 	"io"
 	"os"
 	"path/filepath"
@@ -18,10 +19,13 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/ops/rights"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
 	"github.com/flotilla-kv/flotilla/node"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
 // The warnings of the status of a successor.
@@ -56,14 +60,22 @@ func withSuccession(t *testing.T, isEncrypted bool, test func(*succession)) {
 	})
 }
 
-// start starts a cluster with one node that uses TLS.
+// start starts a cluster with one node that uses TLS. Like a cluster of release 0.8.0, it has no users, and does not
+// enforce rights.
 func (s *succession) start(c testCluster) testCluster {
 	files, host := tlstest.FilesIn(s.t.TempDir()), c.Nodes[c.AddNode()].Host
 	files.Write(s.t, s.ca.Node(s.t, host), s.ca)
 	c.TLS = &tls.Config{RootCAs: s.ca.Pool(), Certificates: []tls.Certificate{s.ca.User(s.t, "ops").TLS(s.t)}}
 	c.Adjust = func(_ int, o *node.Options) { o.TLS = tlsfiles.Paths(files) }
 	c.Bootstrap(1, smallShape)
-	return s.as(c, "ops")
+	c = s.as(c, "ops")
+	c.mustRun("user set ops on ~* &* +@all", "access enforce --off", "user delete ops")
+	return c
+}
+
+// protect gives a cluster its first user, and enforces rights.
+func (c testCluster) protect(user string) {
+	c.mustRun("user set "+user+" on ~* &* +@all", "access enforce --force")
 }
 
 func (s *succession) startAnother() testCluster {
@@ -152,7 +164,7 @@ func TestARestoreInstallsTheNewestUsers(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		stop()
 
-		s.recent.expect("backup restore --users --at "+at+" "+s.location, exitOK, "has the old one's 3 users, and enforces rights")
+		s.recent.expect("backup restore --at "+at+" "+s.location, exitOK, "has the old one's 3 users, and enforces rights")
 		s.expectProtected(s.recent)
 		if got, want := s.recent.expect("user list", exitOK, hashOf("second")), s.old.expect("user list", exitOK, ""); got != want {
 			s.t.Errorf("the restored cluster has the users\n%s\nwant\n%s", got, want)
@@ -173,6 +185,10 @@ func TestOnlyEncryptedBackupsHavePasswords(t *testing.T) {
 	withSuccession(t, false /* isEncrypted */, func(s *succession) {
 		s.old.mustRun("user set default >third", "backup create "+s.location)
 		expectNone(s.t, s.old.expect("backup users "+s.location, exitOK, "the passwords of app are not stored"), hashOf("first"), hashOf("third"))
+		for _, flags := range []string{"", " --dry-run"} {
+			expectAll(s.t, s.recent.expect("backup restore "+s.location+flags, exitFailed, "nothing was restored"), "add --users", "add --no-users")
+		}
+		s.recent.expect("backup restore --users --no-users "+s.location, exitUsage, "cannot be used together")
 		s.recent.expect("backup restore --users "+s.location, exitOK, `set new ones for the users "app", "default"`)
 		expectNone(s.t, s.recent.expect("user list", exitOK, "user default on"), "nopass", "#")
 		s.expectProtected(s.recent)
@@ -182,8 +198,8 @@ func TestOnlyEncryptedBackupsHavePasswords(t *testing.T) {
 func TestTheStatusWarnsOfRightsThatARestoreLeftOut(t *testing.T) {
 	withSuccession(t, true /* isEncrypted */, func(s *succession) {
 		s.old.mustRun("backup create " + s.location)
-		printed := s.recent.expect("backup restore "+s.location, exitOK, "")
-		expectAll(s.t, printed, `lacks the users "app", "ops", "reader"`, "a certificate without a user may do everything", "--users")
+		printed := s.recent.expect("backup restore --no-users "+s.location, exitOK, "")
+		expectAll(s.t, printed, `lacks the users "app", "ops", "reader"`, "a certificate without a user may do everything", "flotilla backup users")
 		s.recent.Stop(0)
 		s.recent.Start(0)
 		s.recent.WaitReady(0)
@@ -206,7 +222,9 @@ func TestARestoreWithoutTheRightToSetUsers(t *testing.T) {
 			target := s.startAnother()
 			target.mustRun("user set restore on ~* +flotilla|restore +flotilla|backup +flotilla|status" + more)
 			job := s.as(target, "restore")
-			expectAll(s.t, job.expect("backup restore --users "+s.location, exitOK, "+acl|"), `the users "app", "ops", "reader"`)
+			expectAll(s.t, job.expect("backup restore "+s.location, exitFailed, "+acl|"), "nothing was restored")
+			target.mustRun("put open 1", "del open")
+			expectAll(s.t, job.expect("backup restore --no-users "+s.location, exitOK, ""), `the users "app", "ops", "reader"`)
 			target.mustRun("get old")
 			job.expect("access dismiss", exitFailed, "+acl|setuser")
 			target.expectStatusWarns(lacksUsers, lacksEnforcement)
@@ -219,15 +237,80 @@ func TestARestoreWithoutTheRightToSetUsers(t *testing.T) {
 func TestARestoreLocksNobodyOut(t *testing.T) {
 	withSuccession(t, true /* isEncrypted */, func(s *succession) {
 		s.old.mustRun("backup create " + s.location)
-		for user, want := range map[string]string{"stranger": "would lock you out", "reader": "would lose the right +acl|setuser"} {
-			target := s.as(s.startAnother(), user)
-			target.expect("backup restore --users "+s.location, exitOK, want)
-			expectNone(s.t, target.expect("user list", exitOK, ""), "app")
-			target.expectStatusWarns(lacksUsers, lacksEnforcement)
-		}
+		target := s.startAnother()
+		s.as(target, "reader").expect("backup restore "+s.location, exitFailed, "would lose the right +acl|setuser")
+		s.withCertificate(target, s.ca.Node(s.t, "elsewhere.example")).expect("backup restore "+s.location, exitFailed, "would lock you out")
+		expectNone(s.t, target.expect("user list", exitOK, ""), "app")
+		newcomer := s.as(target, "newcomer")
+		newcomer.expect("backup restore "+s.location, exitOK, `has got the unrestricted user "newcomer"`)
+		s.expectProtected(newcomer)
+
 		asNode := s.withCertificate(s.recent, s.ca.Node(s.t, s.recent.Nodes[0].Host))
-		asNode.mustRun("backup restore --users " + s.location)
+		expectNone(s.t, asNode.expect("backup restore "+s.location, exitOK, ""), "has got")
 		s.expectProtected(s.recent)
+	})
+}
+
+func TestARestoreIntoAClusterThatEnforcesRights(t *testing.T) {
+	for name, isEncrypted := range map[string]bool{"encrypted": true, "plain": false} {
+		t.Run(name, func(t *testing.T) {
+			withSuccession(t, isEncrypted, func(s *succession) {
+				s.old.mustRun("backup create " + s.location)
+				founder, restore := s.as(s.recent, "founder"), "backup restore "+s.location
+				founder.protect("founder")
+				if !isEncrypted {
+					founder.expect(restore, exitFailed, "add --users")
+					restore += " --users"
+				}
+				founder.expect(restore, exitOK, "has the old one's 3 users, and enforces rights")
+				s.expectProtected(founder)
+				// Now nothing is missing, so even a plain location needs no flag.
+				founder.mustRun("del old", "backup restore "+s.location)
+			})
+		})
+	}
+}
+
+// TestARestoreStaysClosedIfItCannotInstallTheUsers has a user with a rule of a later release, which only the cluster can
+// reject.
+func TestARestoreStaysClosedIfItCannotInstallTheUsers(t *testing.T) {
+	withSuccession(t, false /* isEncrypted */, func(s *succession) {
+		s.old.mustRun("backup create " + s.location)
+		ctx, repo := s.t.Context(), s.repository()
+		r, err := backup.LastRecord(ctx, repo, s.old.Map().GetClusterId())
+		s.old.noError(err)
+		list := repo.NewUnsharedStream(ctx)
+		s.old.noError(json.NewEncoder(list).Encode([]rights.User{{Name: "reader", Rules: []byte("on\nmax-magic=1")}}))
+		r.Users.Enforced = false
+		r.Users.List, err = list.Close()
+		s.old.noError(err, os.Remove(filepath.Join(s.dir, "records", r.Name)), repo.Save(ctx, r.Name, r))
+
+		expectAll(s.t, s.recent.expect("backup restore --users "+s.location, exitFailed, "stays closed"), `user "reader"`, "--no-users")
+		s.as(s.recent, "reader").expect("put old 2", exitFailed, "is being restored")
+		s.recent.mustRun("backup restore --no-users "+s.location, "get old")
+	})
+}
+
+// TestARestoreWithoutAConfigGroup loses the config group of a cluster that is closed for a restore.
+func TestARestoreWithoutAConfigGroup(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		old, dir := c.startAnother(), t.TempDir()
+		old.mustRun("put old 1", "user set reader on %R~* +@read", "backup create "+dir)
+		c.Bootstrap(3, cluster.Shape{Shards: 4, Groups: 1})
+		c.noError(c.withBackup(dir, func(b *backup.RebuiltCluster, target backup.Cluster) error {
+			_, err := backup.CloseForRestore(t.Context(), b.Name, target)
+			return err
+		}))
+		for i := range 3 {
+			c.Stop(i)
+			bitrot.Edit(t, c.Nodes[i].DataDir, uint64(raft.ConfigGroup), (*statestore.Replica).MarkDifferent)
+		}
+		for i := range 3 {
+			c.Start(i)
+		}
+		time.Sleep(10 * time.Second)
+		c.expect("backup restore --users "+dir, exitFailed, "the config group")
+		c.mustRun("backup restore --no-users "+dir, "get old")
 	})
 }
 
@@ -248,8 +331,14 @@ func TestUnknownUsersAreNotTakenFromAnOlderBackup(t *testing.T) {
 		s.as(s.old, "backup").expect("backup create "+s.location, exitOK, "the users are not saved")
 		s.recent.expect("backup restore --users "+s.location, exitFailed, "lacks the right +acl|list")
 		s.recent.expect("backup restore --users --keep-existing "+s.location, exitUsage, "only for a whole restore")
-		s.recent.expect("backup restore "+s.location, exitOK, "the users of the old cluster are unknown")
+		s.recent.expect("backup restore "+s.location, exitFailed, "this cluster does not enforce rights")
+		s.recent.expect("backup restore --no-users "+s.location, exitOK, "the users of the old cluster are unknown")
 		s.recent.expectStatusWarns(lacksUsers, lacksEnforcement)
+
+		protected := s.startAnother()
+		protected.protect("ops")
+		protected.expect("backup restore "+s.location, exitOK, "the users of the old cluster are unknown")
+		s.as(protected, "reader").expect("put old 2", exitFailed, "reader")
 	})
 }
 
@@ -302,7 +391,7 @@ func TestADamagedListOfUsersKeepsNoKeysBack(t *testing.T) {
 		}
 		tlstest.Replace(s.t, filepath.Join(s.dir, r.Newest.Users.List.Pieces[0]), []byte("damaged"))
 		s.recent.expect("backup restore --users "+s.location, exitFailed, "nothing was restored")
-		s.recent.expect("backup restore "+s.location, exitOK, "their list cannot be read")
+		s.recent.expect("backup restore --no-users "+s.location, exitOK, "their list cannot be read")
 		s.recent.expectStatusWarns(lacksUsers, lacksEnforcement)
 	})
 }
@@ -357,18 +446,23 @@ func (s *succession) expectRightsBeforeOpening(open func()) {
 
 func TestATakeOverKeepsTheRights(t *testing.T) {
 	for name, c := range map[string]struct {
-		isEncrypted, hasFollower bool
-		flags                    string
+		isEncrypted, hasFollower, isProtected bool
+		flags                                 string
 	}{
 		"encrypted":                    {isEncrypted: true, hasFollower: true},
 		"encrypted, without follower":  {isEncrypted: true},
 		"plain":                        {hasFollower: true, flags: "--users"},
 		"plain, without follower":      {flags: "--users"},
+		"protected":                    {isEncrypted: true, hasFollower: true, isProtected: true},
+		"plain and protected":          {hasFollower: true, isProtected: true, flags: "--users"},
 		"ignored":                      {hasFollower: true, flags: "--users --accept-loss --ignore-archive"},
 		"ignored and without follower": {isEncrypted: true, flags: "--accept-loss --ignore-archive"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withSuccession(t, c.isEncrypted, func(s *succession) {
+				if c.isProtected {
+					s.recent.protect("ops")
+				}
 				if stop := s.follow(s.recent); !c.hasFollower {
 					stop()
 				}
@@ -387,21 +481,28 @@ func TestATakeOverKeepsTheRights(t *testing.T) {
 	}
 }
 
-func TestATakeOverThatLeavesTheUsersOutSaysSo(t *testing.T) {
+func TestATakeOverLeavesTheUsersOutOnlyIfTold(t *testing.T) {
 	for name, c := range map[string]struct {
 		isEncrypted       bool
 		user, flags, want string
 	}{
-		"plain":      {user: "ops", want: "--users"},
-		"no users":   {isEncrypted: true, user: "ops", flags: "--no-users", want: "--users"},
-		"locked out": {isEncrypted: true, user: "stranger", want: "would lock you out"},
+		"plain":         {user: "ops", want: "add --users"},
+		"plain, forced": {user: "ops", flags: "--accept-loss", want: "add --users"},
+		"ignored":       {user: "ops", flags: "--accept-loss --ignore-archive", want: "add --users"},
+		"restricted":    {isEncrypted: true, user: "reader", want: "would lose the right"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withSuccession(t, c.isEncrypted, func(s *succession) {
-				s.follow(s.recent)
-				s.old.mustRun("freeze")
-				printed := s.as(s.recent, c.user).expect(s.takeOver(c.flags), exitOK, c.want)
+				stop := s.follow(s.recent)
+				s.as(s.recent, c.user).expect(s.takeOver(c.flags), exitFailed, c.want)
+				s.recent.expect("get old", exitFailed, "standby")
+				s.old.mustRun("freeze", "freeze --undo", "freeze")
+
+				printed := s.as(s.recent, c.user).expect(s.takeOver(c.flags+" --no-users"), exitOK, "--users")
 				expectAll(s.t, printed, `lacks the users "app", "ops", "reader"`, "a certificate without a user may do everything")
+				if advises := strings.Count(stop(), "will need --users or --no-users") == 1; advises == c.isEncrypted {
+					s.t.Errorf("follow has printed %q", stop())
+				}
 				s.recent.expectStatusWarns(lacksUsers, lacksEnforcement)
 				s.recent.expect(s.takeOver(""), exitOK, "lacks the users")
 				s.recent.mustRun(s.takeOver("--users"))
@@ -411,14 +512,57 @@ func TestATakeOverThatLeavesTheUsersOutSaysSo(t *testing.T) {
 	}
 }
 
-func TestATakeOverCompletesWhatItsFollowerMayNotDo(t *testing.T) {
-	withSuccession(t, true /* isEncrypted */, func(s *succession) {
-		s.recent.mustRun("user set restore on ~* +flotilla|restore +flotilla|backup +flotilla|status")
-		stop := s.follow(s.as(s.recent, "restore"))
+func TestATakeOverAndItsFollowerGetUsers(t *testing.T) {
+	withSuccession(t, false /* isEncrypted */, func(s *succession) {
+		stop := s.follow(s.as(s.recent, "follower"))
 		s.old.mustRun("freeze")
-		s.recent.mustRun(s.takeOver(""))
-		s.expectProtected(s.recent)
-		expectAll(s.t, stop(), "cannot check the users", "has taken over")
+		newcomer := s.as(s.recent, "newcomer")
+		s.expectRightsBeforeOpening(func() {
+			expectNone(s.t, newcomer.expect(s.takeOver("--users"), exitOK, `the unrestricted user "newcomer"`), "No follower runs")
+		})
+		s.expectProtected(newcomer)
+		expectAll(s.t, stop(), `the unrestricted user "follower"`, "has taken over")
+	})
+}
+
+func TestATakeOverCompletesWhatItsFollowerMayNotDo(t *testing.T) {
+	for name, isProtected := range map[string]bool{"open": false, "protected": true} {
+		t.Run(name, func(t *testing.T) {
+			withSuccession(t, true /* isEncrypted */, func(s *succession) {
+				if s.recent.mustRun(setOldRestoreUser); isProtected {
+					s.recent.protect("ops")
+				}
+				job := s.as(s.recent, "restore")
+				stop := s.follow(job)
+				s.old.mustRun("freeze")
+				job.expect(s.takeOver(""), exitFailed, "+acl|list")
+				s.expectRightsBeforeOpening(func() {
+					expectNone(s.t, s.recent.expect(s.takeOver(""), exitOK, "and enforces rights"), "No follower runs")
+				})
+				s.expectProtected(s.recent)
+				expectAll(s.t, stop(), "cannot check the users", "has taken over")
+			})
+		})
+	}
+}
+
+// TestAStandbyThatKnowsNoUsersDoesNotOpenUnprotected loses both the archive and the follower.
+func TestAStandbyThatKnowsNoUsersDoesNotOpenUnprotected(t *testing.T) {
+	withSuccession(t, true /* isEncrypted */, func(s *succession) {
+		stopArchive := s.old.runInBackground("backup archive --every 1s " + s.location)
+		protected := s.startAnother()
+		protected.protect("ops")
+		for _, c := range []testCluster{s.recent, protected} {
+			c.runInBackground("follow --temp " + s.t.TempDir() + " " + s.location)()
+		}
+		stopArchive()
+		eachFile(s.t, s.dir, os.RemoveAll)
+		time.Sleep(5 * time.Second)
+		s.recent.expect(s.takeOver("--accept-loss"), exitFailed, "add --no-users")
+		s.recent.expect("get old", exitFailed, "standby")
+		s.recent.mustRun(s.takeOver("--accept-loss --no-users"), "get old")
+		s.recent.expectStatusWarns(lacksEnforcement)
+		protected.mustRun(s.takeOver("--accept-loss"), "get old")
 	})
 }
 
@@ -436,8 +580,9 @@ func TestAFollowerAddsNoUserFromAPlainArchive(t *testing.T) {
 			s.t.Fatal(err)
 		}
 		time.Sleep(10 * time.Second)
-		expectAll(s.t, stop(), "has taken over")
+		expectAll(s.t, stop(), "the standby stays closed")
 		s.recent.expect("user get app", exitFailed, "no user")
+		s.recent.expect("get old", exitFailed, "standby")
 	})
 }
 
@@ -456,7 +601,7 @@ func TestAFollowerKeepsTheUsersOfALostArchive(t *testing.T) {
 	})
 }
 
-// TestATransferOfRightsGivesUpWithoutAConfigGroup checks that a lost config group cannot keep a successor closed.
+// TestATransferOfRightsGivesUpWithoutAConfigGroup checks that a lost config group does not make a command hang.
 func TestATransferOfRightsGivesUpWithoutAConfigGroup(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Bootstrap(3, cluster.Shape{Shards: 4, Groups: 1})
@@ -471,7 +616,7 @@ func TestATransferOfRightsGivesUpWithoutAConfigGroup(t *testing.T) {
 		source := rights.Source{Enforced: true, Users: rights.UsersOf(&flotillav1.Users{Users: []*flotillav1.User{
 			{Name: "app", Rules: []byte("on"), Revision: 1}, {Name: "reader", Rules: []byte("on"), Revision: 1}}})}
 		began := time.Now()
-		result := rights.Transfer{Source: source, Target: backup.RightsTarget(nodes, m), Caller: rights.CallerOf(nil, m),
+		result := rights.Transfer{Source: source, Target: backup.RightsTarget(nodes, m), Caller: rights.Credentials{}.At(m),
 			AddsUsers: true, Enforces: true, WarnsInStatus: true}.Run(t.Context())
 		expectAll(t, strings.Join(result.Warnings(""), "\n"), "the config group does not answer", `lacks the user "app" of`, "enforced rights")
 		if waited := time.Since(began); waited > 20*time.Second {
@@ -484,9 +629,10 @@ func TestRightsAreNotEnforcedWithoutTLS(t *testing.T) {
 	withSuccession(t, true /* isEncrypted */, func(s *succession) {
 		s.old.mustRun("backup create " + s.location)
 		plain := s.old.startAnother()
-		plain.expect("backup restore --users "+s.location, exitOK, "cannot be enforced without TLS")
-		plain.expect("user get app", exitOK, hashOf("first"))
-		plain.expectStatusWarns(lacksEnforcement)
+		plain.expect("backup restore "+s.location, exitFailed, "nothing was restored: rights cannot be enforced without TLS")
+		plain.expect("user get app", exitFailed, "no user")
+		plain.mustRun("backup restore --no-users " + s.location)
+		plain.expectStatusWarns(lacksUsers, lacksEnforcement)
 	})
 }
 
@@ -521,7 +667,7 @@ func TestATakeOverThatCannotSucceedClaimsNothing(t *testing.T) {
 		if err != nil || len(backups) != 1 || os.Remove(backups[0]) != nil {
 			s.t.Fatalf("got the backups %v and error %v, want to delete one", backups, err)
 		}
-		s.recent.expect(s.takeOver(""), exitFailed, "nothing was changed")
+		s.recent.expect(s.takeOver("--users"), exitFailed, "nothing was changed")
 		s.old.mustRun("freeze --undo")
 	})
 }

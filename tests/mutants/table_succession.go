@@ -19,13 +19,13 @@ func successionMutants() []*mutant {
 		{
 			name:    "damaged-record-brings-users-back",
 			breaks:  "a take-over installs no older users if the newest record is damaged",
-			changes: in("internal/ops/standby/users.go", "Source: h.newest(),", "Source: h.source,"),
+			changes: in("internal/ops/standby/users.go", "source := h.newest()", "source := h.source"),
 			killers: by(commands, "TestADamagedRecordBringsNoUserBack"),
 		},
 		{
 			name:    "standby-opens-before-its-users",
 			breaks:  "a standby enforces rights before it opens",
-			changes: in("internal/ops/standby/finish.go", "f.users.install(ctx, f.Repository, f.Logf)", ""),
+			changes: in("internal/ops/standby/finish.go", "f.users.install(ctx, f.Repository, f.Logf)", "error(nil)"),
 			killers: by(commands, "TestAFollowerKeepsTheUsersOfALostArchive"),
 		},
 	}

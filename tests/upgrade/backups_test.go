@@ -92,7 +92,7 @@ func TestStandby(t *testing.T) {
 }
 
 // TestTheLastReleaseUsesBackupsWithUsers has the last release delete old backups at a location with users, restore from
-// it, and follow its archive. That release ignores the users, and its commands need no new flag with the current build.
+// it, and follow its archive. Neither build installs users from a location without encryption unless it is told to.
 func TestTheLastReleaseUsesBackupsWithUsers(t *testing.T) {
 	t.Parallel()
 	old, current := releasedBuild(t, releases.All[len(releases.All)-1]), currentBuild(t)
@@ -117,7 +117,11 @@ func TestTheLastReleaseUsesBackupsWithUsers(t *testing.T) {
 		restored := newCluster(t, []build{old}, copyShape)
 		restored.withCommandsOf(command, func() {
 			restored.MustRun("backup", "verify", dir, "--all")
-			restored.MustRun("backup", "restore", dir, "--temp", t.TempDir())
+			restore := []string{"backup", "restore", dir, "--temp", t.TempDir()}
+			if command.path == current.path {
+				restore = append(restore, "--no-users")
+			}
+			restored.MustRun(restore...)
 		})
 		data.checkCopy(restored)
 		if users := restored.MustRun("user", "list"); strings.Contains(users, "app") {

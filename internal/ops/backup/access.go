@@ -17,12 +17,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// accessTimeout is how long a successor's config group may delay its opening, for each request. It allows for one dead
+// accessTimeout is how long a request waits for a successor's config group. It allows for one dead
 // node and an election.
 const accessTimeout = 3 * CallTimeout
 
 // tryEachAccess is tryEachConn for calls of the Access service. It limits each attempt to CallTimeout. The calls are
-// optional, because backups, restores and take-overs all continue without the users.
+// optional, because backups continue without the users, and so do restores and take-overs with --no-users.
 func (r *replicas) tryEachAccess(ctx context.Context, do func(context.Context, flotillav1.AccessClient) error) error {
 	return r.tryEachConn(ctx, func(conn grpc.ClientConnInterface) error {
 		ctx, cancel := context.WithTimeout(ctx, CallTimeout)

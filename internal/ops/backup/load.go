@@ -100,7 +100,9 @@ func (b *RebuiltCluster) loadAll(ctx context.Context, cluster Cluster, progress 
 		return l.restored, err
 	}
 	if b.BeforeOpening != nil {
-		b.BeforeOpening(ctx, m)
+		if err := b.BeforeOpening(ctx); err != nil {
+			return l.restored, err
+		}
 	}
 	if err := l.markRestored(ctx, m); err != nil {
 		return l.restored, err

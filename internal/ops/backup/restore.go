@@ -33,8 +33,8 @@ type RebuiltCluster struct {
 	// Name is the name of the backup.
 	Name   string
 	Shards int
-	// BeforeOpening, if not nil, is called by Load when the cluster has all keys and is still closed.
-	BeforeOpening func(context.Context, *shardmap.Map)
+	// BeforeOpening, if not nil, is called by Load when the cluster has all keys and is still closed. After an error, it stays closed.
+	BeforeOpening func(context.Context) error
 
 	hash    shardmap.Hash
 	cluster *rebuild.Cluster

@@ -3,6 +3,7 @@ package rights
 import (
 	"context"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -18,43 +19,72 @@ func Optional(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, access.OptionalHeader, "1")
 }
 
+// Credentials are what a command presents to a cluster.
+type Credentials struct {
+	// Certificate is nil without TLS.
+	Certificate *x509.Certificate
+}
+
 // Caller is the identity with which a command reaches the target.
 type Caller struct {
 	name   string
 	hasTLS bool
 	// isNode is true for the certificate of a node, which no rule restricts.
 	isNode bool
+	// isServer is true for a certificate that a node could use.
+	isServer bool
 }
 
-// CallerOf returns the identity of a certificate at a cluster. The certificate is nil without TLS.
-func CallerOf(certificate *x509.Certificate, m *shardmap.Map) Caller {
+// At returns the identity that the credentials give at a cluster.
+func (c Credentials) At(m *shardmap.Map) Caller {
+	certificate := c.Certificate
 	if certificate == nil {
 		return Caller{name: access.Default}
 	}
 	namesNode := func(n shardmap.Node) bool { return certificate.VerifyHostname(access.HostIn(n.Addr)) == nil }
-	return Caller{name: certificate.Subject.CommonName, hasTLS: true,
-		isNode: access.IsServerCertificate(certificate) && slices.ContainsFunc(m.Nodes, namesNode)}
+	isServer := access.IsServerCertificate(certificate)
+	return Caller{name: certificate.Subject.CommonName, hasTLS: true, isServer: isServer, isNode: isServer && slices.ContainsFunc(m.Nodes, namesNode)}
 }
 
-// checkKeepsRights returns an error if the caller would be locked out of a cluster with the given users, once some more
-// are added, and rights are enforced if enforces is true.
-func (c Caller) checkKeepsRights(existing userSet, added []User, enforces bool) error {
-	if own, exists := existing[c.name]; c.isNode || (exists && !own.IsUnchanged) {
-		return nil
+// userIn returns the configured user that restricts the caller, if a set has one.
+func (c Caller) userIn(users userSet) (User, bool) {
+	own, exists := users[c.name]
+	return own, exists && !own.IsUnchanged && !c.isNode
+}
+
+// checkMayInstall returns an error unless the caller can make some changes at a cluster with the given users, and can
+// open it afterwards.
+func (c Caller) checkMayInstall(existing userSet, ch changes) error {
+	if ch.enforces && !c.hasTLS {
+		return errors.New("rights cannot be enforced without TLS")
 	}
-	own, isAdded := setOf(added)[c.name]
-	if !isAdded || own.IsUnchanged {
-		if enforces && c.hasTLS {
-			return fmt.Errorf("enforcing rights would lock you out, because there is no user %q for your certificate", c.name)
+	if own, exists := c.userIn(existing); exists {
+		if !own.has("acl|setuser") {
+			return fmt.Errorf("your user %q lacks the right +acl|setuser", c.name)
 		}
 		return nil
 	}
-	u := own.Parse()
-	// The caller still has to open the cluster, which needs the rights of a restore.
-	for _, right := range []string{"acl|setuser", "acl|list", "flotilla|restore", "flotilla|backup"} {
-		if !u.On || u.Permit(access.CallOf(right)) != nil {
-			return fmt.Errorf("your own user %q would lose the right +%s", c.name, right)
+	if own, isAdded := c.userIn(setOf(ch.users)); isAdded {
+		// The caller still has to open the cluster, which needs the rights of a restore.
+		for _, right := range []string{"acl|setuser", "acl|list", "flotilla|restore", "flotilla|backup"} {
+			if !own.has(right) {
+				return fmt.Errorf("your own user %q would lose the right +%s", c.name, right)
+			}
 		}
+	}
+	// A user with the name of a node's certificate could take that node's rights away, and "default" is open to other clients.
+	if ch.addsCaller && (c.isServer || c.name == "" || c.name == access.Default) {
+		return fmt.Errorf("enforcing rights would lock you out, because your certificate for %q cannot get a user: use that of a client", c.name)
 	}
 	return nil
 }
+
+// needsUser reports whether enforcing rights would lock the caller out of a cluster that has these sets of users.
+func (c Caller) needsUser(existing, added userSet) bool {
+	_, exists := c.userIn(existing)
+	_, isAdded := c.userIn(added)
+	return !c.isNode && !exists && !isAdded
+}
+
+// newUser returns a user with the rights that a certificate without a user has until rights are enforced.
+func (c Caller) newUser() User { return User{Name: c.name, Rules: []byte("on\n~*\n&*\n+@all")} }

@@ -4,10 +4,12 @@
 // target lacks, and then enforces rights if the source did. It changes no user that is configured at the target, so it
 // is safe to repeat.
 //
-// A transfer never fails, because a successor must be able to open. Its [Result] says what is still unprotected, and so
-// does the target's status.
+// A successor must not open while it is less protected than its source. [Transfer.Check] foresees that before anything
+// is written, and [Result.Exposure] says it afterwards. If an operator chooses to open it anyway, the [Result] names what
+// is unprotected, and so does the target's status.
 //
 // # What it refuses
 //
-// It installs nothing if the caller could then no longer manage users, or open the cluster.
+// It installs nothing if the caller could then no longer manage users, or open the cluster. A caller without a user
+// keeps the rights that it has: it gets an unrestricted user before rights are enforced.
 package rights

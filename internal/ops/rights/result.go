@@ -19,6 +19,8 @@ const namesShownMax = 100
 type Result struct {
 	// Err says why the target's users could not be read or changed.
 	Err error
+	// AddedCaller is the name of the user that the caller has got, or "".
+	AddedCaller string
 
 	source Source
 	// isCompared is false if the target's users are unknown. Then target is empty, and isEnforced is false.
@@ -35,7 +37,25 @@ func (r Result) IsComplete() bool {
 
 func (r Result) missingRights() *flotillav1.MissingRights {
 	lacksUsers := r.source.HasUnknownUsers || len(r.target.missingOf(r.source)) > 0
-	return &flotillav1.MissingRights{Users: lacksUsers, Enforcement: (r.source.Enforced || r.source.MayHaveEnforced) && !r.isEnforced}
+	return &flotillav1.MissingRights{Users: lacksUsers, Enforcement: r.source.needsEnforcement() && !r.isEnforced}
+}
+
+// Exposure returns an error if the target may let in clients that the source kept out. If the source's users are unknown,
+// it is enough that the target enforces rights, because that keeps their certificates out.
+func (r Result) Exposure() error {
+	switch {
+	case !r.source.HasRights():
+		return nil
+	case !r.isCompared:
+		return fmt.Errorf("cannot check the users of this cluster: %w", r.Err)
+	case r.source.Err != nil && !r.isEnforced:
+		return fmt.Errorf("this cluster does not enforce rights, and the users of the old one are unknown, because %w", r.source.Err)
+	case r.source.Err != nil, r.IsComplete():
+		return nil
+	case r.Err != nil:
+		return fmt.Errorf("the rights of the old cluster are not installed: %w", r.Err)
+	}
+	return ErrUntrusted
 }
 
 // Summary returns a sentence for a target that has all rights of its source. Otherwise it returns "".
@@ -46,6 +66,9 @@ func (r Result) Summary() string {
 	text := "This cluster has the old one's " + report.CountWithNoun(len(r.source.Users), "user")
 	if r.isEnforced {
 		text += ", and enforces rights"
+	}
+	if r.AddedCaller != "" {
+		text += fmt.Sprintf(". Your certificate has got the unrestricted user %q", r.AddedCaller)
 	}
 	return text
 }
@@ -62,10 +85,8 @@ func (r Result) Warnings(advice string) (warnings []string) {
 	switch {
 	case !r.source.HasRights():
 		return warnings
-	case !r.isCompared:
-		add("cannot check the users of this cluster: %s", report.Printable(r.Err.Error()))
 	case r.Err != nil && !r.IsComplete():
-		add("the rights of the old cluster are not installed: %s", report.Printable(r.Err.Error()))
+		add("%s", report.Printable(r.Err.Error()))
 	}
 	warnings = slices.Concat(warnings, r.gaps(), r.differences())
 	if len(r.target.missingOf(r.source)) > 0 {
@@ -115,6 +136,7 @@ func (r Result) differences() (texts []string) {
 		own := r.target[name]
 		u, exists := sourceUsers[name]
 		switch {
+		case name == r.AddedCaller:
 		case !exists:
 			additional = append(additional, own)
 		case r.target.lacks(u):
@@ -147,4 +169,9 @@ func namesText(users []User) string {
 		return fmt.Sprintf("the users %s and %d more", text, len(users)-len(shown))
 	}
 	return "the users " + text
+}
+
+// WithOverride adds to an error of Transfer.Check or Result.Exposure how an operator can open the cluster anyway.
+func WithOverride(err error) error {
+	return fmt.Errorf("%w. To open the cluster without the old one's rights, add --no-users", err)
 }

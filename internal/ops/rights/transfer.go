@@ -34,21 +34,50 @@ type Transfer struct {
 	Caller Caller
 	// AddsUsers adds the missing users, and Enforces enforces rights if the source did.
 	AddsUsers, Enforces bool
-	// WarnsInStatus makes the target's status show what is still missing afterwards.
+	// AcceptsExposure is true if the target opens even if it is less protected than the source.
+	AcceptsExposure bool
+	// WarnsInStatus makes the target's status show what is still missing, unless the target stays closed.
 	WarnsInStatus bool
 }
 
-// Run makes the transfer. It does not call the target unless the source is known to have had rights.
-func (t Transfer) Run(ctx context.Context) Result {
+// ErrUntrusted means that the target lacks rights which the transfer is not allowed to install.
+var ErrUntrusted = errors.New("this cluster lacks rights of the old one, and whoever can write to a location without encryption " +
+	"could have forged its users. Check them with flotilla backup users, and add --users")
+
+// compare reads the target's users. It does not call the target unless the source has rights.
+func (t Transfer) compare(ctx context.Context) Result {
 	r := Result{source: t.Source}
+	if t.Source.HasRights() {
+		var current *flotillav1.Users
+		current, r.Err = t.Target.Users(ctx)
+		r.isCompared, r.target, r.isEnforced = current != nil, setOf(UsersOf(current)), current.GetEnforced()
+	}
+	return r
+}
+
+// Check returns an error if Run is bound to leave the target less protected than the source. It changes nothing.
+func (t Transfer) Check(ctx context.Context) error {
+	r := t.compare(ctx)
+	if exposure := r.Exposure(); exposure == nil || r.Err != nil || t.Source.Err != nil {
+		return exposure
+	}
+	if !t.AddsUsers {
+		return ErrUntrusted
+	}
+	return t.Caller.checkMayInstall(r.target, t.changesFor(r))
+}
+
+// Run makes the transfer. Without AcceptsExposure, the target may open only if Result.Exposure returns nil.
+func (t Transfer) Run(ctx context.Context) Result {
+	r := t.compare(ctx)
 	if !t.Source.HasRights() {
 		return r
 	}
-	current, err := t.Target.Users(ctx)
-	r.isCompared, r.target, r.isEnforced = current != nil, setOf(UsersOf(current)), current.GetEnforced()
-	r.Err = err
-	if err == nil && t.Source.Err == nil {
+	if r.Err == nil && t.Source.Err == nil {
 		r.Err = t.install(ctx, &r)
+	}
+	if !t.AcceptsExposure && r.Exposure() != nil {
+		return r
 	}
 	// If nothing is missing, this dismisses the warning of an earlier transfer that could not check the users.
 	if t.WarnsInStatus && (!r.IsComplete() || t.Source.Err == nil) {
@@ -58,33 +87,45 @@ func (t Transfer) Run(ctx context.Context) Result {
 	return r
 }
 
-// CheckCaller returns an error if a full transfer would lock the caller out, whoever makes it. It changes nothing, and
-// returns nil if the target's users cannot be read.
-func (t Transfer) CheckCaller(ctx context.Context) error {
-	if t.Source.Err != nil || !t.Source.HasRights() {
-		return nil
+// changes is what a transfer does to its target.
+type changes struct {
+	users    []User
+	enforces bool
+	// addsCaller is true if the caller gets a user, so that it is not locked out once rights are enforced.
+	addsCaller bool
+}
+
+func (t Transfer) changesFor(r Result) (ch changes) {
+	if t.AddsUsers {
+		ch.users = r.target.missingOf(t.Source)
 	}
-	current, _ := t.Target.Users(ctx)
-	if current == nil {
-		return nil
+	if t.Source.needsEnforcement() && !r.isEnforced {
+		ch.enforces = t.Enforces
+		// Even if another process is going to enforce rights, this one needs its user.
+		ch.addsCaller = (t.Enforces || t.AddsUsers) && t.Caller.needsUser(r.target, setOf(ch.users))
 	}
-	existing := setOf(UsersOf(current))
-	return t.Caller.checkKeepsRights(existing, existing.missingOf(t.Source), t.Source.Enforced && !current.GetEnforced())
+	return ch
 }
 
 // install changes the target, and keeps r up to date.
 func (t Transfer) install(ctx context.Context, r *Result) error {
-	var missing []User
-	if t.AddsUsers {
-		missing = r.target.missingOf(t.Source)
+	ch := t.changesFor(*r)
+	if len(ch.users) == 0 && !ch.enforces && !ch.addsCaller {
+		return nil
 	}
-	enforces := t.Enforces && t.Source.Enforced && !r.isEnforced
-	if err := t.Caller.checkKeepsRights(r.target, missing, enforces); err != nil {
+	if err := t.Caller.checkMayInstall(r.target, ch); err != nil {
 		return err
 	}
+	if ch.addsCaller {
+		if err := t.add(ctx, []User{t.Caller.newUser()}, r.target); err != nil {
+			return err
+		}
+		r.AddedCaller = t.Caller.name
+	}
 	// A rejected user does not prevent the enforcement, which then keeps its certificate out.
-	addErr := t.add(ctx, missing, r.target)
-	if !enforces || (addErr != nil && !errors.Is(addErr, ErrRejected)) {
+	addErr := t.add(ctx, ch.users, r.target)
+	hasFailed := addErr != nil && (!errors.Is(addErr, ErrRejected) || t.Caller.needsUser(r.target, nil /* added */))
+	if !ch.enforces || hasFailed {
 		return addErr
 	}
 	err := t.Target.Change(ctx, &flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_Enforce{Enforce: true}, Confirm: true})

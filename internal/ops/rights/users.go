@@ -64,6 +64,12 @@ func (u User) MeetsNeedsOfBackups(needs []string) bool {
 	})
 }
 
+// has reports whether the user can use a right, such as "acl|list".
+func (u User) has(right string) bool {
+	parsed := u.Parse()
+	return parsed.On && parsed.Permit(access.CallOf(right)) == nil
+}
+
 func (u User) rules() []string { return strings.Split(string(u.Rules), "\n") }
 
 func (u User) limitRules() []string { return access.LimitRules(access.LimitsOf(u.Parse())) }
@@ -92,7 +98,7 @@ type Source struct {
 	// Err says why Users is unknown, if it is. HasUnknownUsers is then true if there certainly were some.
 	Err             error
 	HasUnknownUsers bool
-	// MayHaveEnforced is true if the source had users, and it is unknown whether it enforced rights.
+	// MayHaveEnforced is true if it is unknown whether the source enforced rights, and there is reason to think so.
 	MayHaveEnforced bool
 	// Origin is a sentence for the operator if the users are those of another cluster than the keys. Otherwise it is "".
 	Origin string
@@ -119,8 +125,12 @@ func (s Source) ReplacedBy(successor Source, successorID string) Source {
 	return successor
 }
 
-// HasRights reports whether the source is known to have had users, or to have enforced rights.
-func (s Source) HasRights() bool { return len(s.Users) > 0 || s.Enforced || s.HasUnknownUsers }
+// HasRights reports whether the source is known to have had users, or may have enforced rights.
+func (s Source) HasRights() bool {
+	return len(s.Users) > 0 || s.HasUnknownUsers || s.needsEnforcement()
+}
+
+func (s Source) needsEnforcement() bool { return s.Enforced || s.MayHaveEnforced }
 
 // userSet holds the users of a cluster by name.
 type userSet map[string]User

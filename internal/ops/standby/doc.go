@@ -33,4 +33,6 @@
 //   - A take-over before the archive shows that the primary is frozen.
 //   - A thaw if a standby or a Redis may have replaced the cluster.
 //   - To abandon a standby that may have the only copy of the keys.
+//
+// Unless the operator leaves the users out, it also refuses to open a standby that is less protected than its primary.
 package standby

@@ -78,6 +78,10 @@ func (f *Follower) finishFromReplayed(ctx context.Context) error {
 	}
 	f.users.update(attemptCtx, f.Repository, s.replayed.Last)
 	f.users.updateFromLocation(attemptCtx, f.Repository, f.primaryID)
+	if f.users.choice() == "" && !f.Repository.IsEncrypted() {
+		// The operator's choice cannot reach this process, and it may add no users. The take-over has made its own check.
+		f.users.claimed = repository.SkipUsers
+	}
 	return f.finish(ctx, false /* lossless */)
 }
 
@@ -129,7 +133,9 @@ func (f *Follower) finish(ctx context.Context, lossless bool) error {
 	if warning := backup.InheritNotifications(ctx, f.Standby, f.users.record); warning != "" && !f.users.isTakeOver {
 		f.Logf("WARNING: %s", warning)
 	}
-	f.users.install(ctx, f.Repository, f.Logf)
+	if err := f.users.install(ctx, f.Repository, f.Logf); err != nil {
+		return err
+	}
 	return s.MarkComplete(ctx)
 }
 

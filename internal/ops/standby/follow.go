@@ -2,7 +2,6 @@ package standby
 
 import (
 	"context"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"sync"
@@ -12,6 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/internal/ops/rights"
 )
 
 // raiseVersionsEvery is how often a follower raises the standby's shard versions, so that they stay above the
@@ -25,8 +25,8 @@ const followPause = time.Second
 type Follower struct {
 	Repository *repository.Repository
 	Standby    backup.Cluster
-	// Certificate is the one with which Standby connects, or nil without TLS.
-	Certificate *x509.Certificate
+	// Credentials are those with which Standby connects.
+	Credentials rights.Credentials
 	// Dir is a directory for temporary files, about as large as the data. It must not exist yet.
 	Dir string
 	// Logf tells the user what happens. Several goroutines may call it.
@@ -64,6 +64,8 @@ func (f *Follower) Run(ctx context.Context) error {
 		return err
 	}
 	if !f.target.IsComplete {
+		f.users.updateFromLocation(ctx, f.Repository, f.primaryID)
+		f.users.advise(ctx, f.Repository, f.Logf)
 		if err := f.follow(ctx); err != nil {
 			return err
 		}
@@ -79,7 +81,7 @@ func (f *Follower) identify(ctx context.Context) (standbyState, error) {
 		return s, err
 	}
 	f.standbyID = m.ClusterID
-	f.users.standby, f.users.standbyMap, f.users.certificate = f.Standby, m, f.Certificate
+	f.users.standby, f.users.standbyMap, f.users.credentials = f.Standby, m, f.Credentials
 	return s, nil
 }
 
@@ -343,6 +345,7 @@ func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
 			return false, err
 		}
 	}
+	f.users.advise(ctx, f.Repository, f.Logf)
 	if shard, differs := s.compare(ctx); differs {
 		f.Logf("WARNING: shard %d of the standby differs from the archive, and is written again", shard)
 	}

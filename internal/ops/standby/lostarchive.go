@@ -132,10 +132,15 @@ func (f *Follower) claimIfReachable(ctx context.Context) error {
 	return f.tryToClaim(ctx)
 }
 
-// announceUsersChoice claims the location early if the follower must not apply its default for the users.
+// announceUsersChoice adds the users, and claims the location early if the follower must not apply its default for the users.
 func (f *Follower) announceUsersChoice(ctx context.Context, state standbyState) error {
 	installsByDefault := state.hasFollower() && len(f.takeOver.Archive.Options.Key) > 0
-	f.users.prepare(ctx, f.Repository, f.primaryID)
+	// If only the follower still knows the users, it installs them or gives up. Then openAsItIs checks the standby.
+	if f.users.updateFromLocation(ctx, f.Repository, f.primaryID); f.users.record != nil || !installsByDefault {
+		if err := f.users.addUsers(ctx, f.Repository, f.primaryID, false /* enforces */); err != nil {
+			return err
+		}
+	}
 	if f.users.choice() == "" {
 		return nil
 	}
@@ -191,6 +196,8 @@ func (f *Follower) openAsItIs(ctx context.Context) (warnings []string, err error
 	if err := f.raiseRevisions(ctx); err != nil {
 		return nil, err
 	}
-	f.users.install(ctx, f.Repository, f.Logf)
+	if err := f.users.install(ctx, f.Repository, f.Logf); err != nil {
+		return nil, err
+	}
 	return warnings, f.target.Open(ctx)
 }

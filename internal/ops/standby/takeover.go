@@ -22,6 +22,9 @@ const freezeTimeout = 30 * time.Second
 // followerDeadAfter is how long a follower may be silent before a take-over does the follower's work itself.
 const followerDeadAfter = 3 * reportEvery
 
+// enforceAfter is how long a take-over leaves it to the follower to enforce rights; see users.go.
+const enforceAfter = 5 * time.Second
+
 // ErrNotFrozen means that a take-over could lose writes.
 var ErrNotFrozen = errors.New("the archive does not show that the primary is frozen")
 
@@ -36,6 +39,7 @@ type TakeOverOptions struct {
 	// IgnoreArchive, with AcceptLoss, opens the standby with what it has.
 	IgnoreArchive bool
 	// Users says whether the standby gets the primary's users. By default it does if the archive is encrypted.
+	// Only with SkipUsers does it open less protected than the primary.
 	Users repository.UsersChoice
 }
 
@@ -70,7 +74,9 @@ func (f *Follower) TakeOver(ctx context.Context, o TakeOverOptions) (r TakeOverR
 	if r, err = f.open(ctx, state, err); err != nil {
 		return r, err
 	}
-	r.Rights = f.users.complete(ctx, f.Repository, f.primaryID, state.primary == "" /* wasOpen */)
+	if r.Rights, err = f.users.complete(ctx, f.Repository, f.primaryID, state.primary == "" /* wasOpen */); err != nil {
+		return r, err
+	}
 	if warning := backup.InheritNotifications(ctx, f.Standby, f.users.record); warning != "" {
 		r.Warnings = append(r.Warnings, warning)
 	}
@@ -269,6 +275,10 @@ func (f *Follower) claim(ctx context.Context) (*backup.Record, error) {
 		}
 		claim := repository.Ownership{ID: f.standbyID, Replaces: f.primaryID}
 		if !f.takeOver.AcceptLoss {
+			// Refuse before the wait, so that an operator can find out what is needed without freezing the primary.
+			if err := f.users.check(ctx, f.Repository, f.primaryID); err != nil {
+				return nil, err
+			}
 			if current.ExportedTo != "" {
 				return nil, fmt.Errorf("the primary was exported to %s, which may have newer writes. "+
 					"If that Redis is not in use, add --accept-loss", current.ExportedTo)
@@ -283,7 +293,9 @@ func (f *Follower) claim(ctx context.Context) (*backup.Record, error) {
 			}
 			claim.FrozenAt = last.Cut
 		}
-		f.users.prepare(ctx, f.Repository, f.primaryID)
+		if err := f.users.addUsers(ctx, f.Repository, f.primaryID, false /* enforces */); err != nil {
+			return nil, err
+		}
 		claim.Users = f.users.choice()
 		switch err := f.Repository.SwapOwnership(ctx, current, claim); {
 		case err == nil:
@@ -298,7 +310,9 @@ func (f *Follower) claim(ctx context.Context) (*backup.Record, error) {
 // renewClaim enters the options of this take-over in the claim of an earlier run.
 func (f *Follower) renewClaim(ctx context.Context, claim repository.Ownership) error {
 	f.users.claimed = claim.Users
-	f.users.prepare(ctx, f.Repository, f.primaryID)
+	if err := f.users.addUsers(ctx, f.Repository, f.primaryID, false /* enforces */); err != nil {
+		return err
+	}
 	return f.amendClaim(ctx, func(o *repository.Ownership) {
 		o.Users = f.users.choice()
 		if f.takeOver.AcceptLoss {
@@ -352,8 +366,14 @@ func awaitFreeze(ctx context.Context, repo *repository.Repository, last *backup.
 func (f *Follower) awaitFollower(ctx context.Context) (isOpen bool, err error) {
 	lastReport := int64(0)
 	heardAt := time.Now()
-	hasWarned := false
+	hasWarned, hasHelped := false, false
 	for began := heardAt; ; {
+		if f.claimed && !hasHelped && time.Since(began) > enforceAfter {
+			hasHelped = true
+			if err := f.enforceForFollower(ctx); err != nil {
+				return false, err
+			}
+		}
 		if !hasWarned && time.Since(began) > backup.StallReportAfter {
 			hasWarned = true
 			f.Logf("The take-over waits for the follower, which has not finished yet: see its output. " +
@@ -377,6 +397,17 @@ func (f *Follower) awaitFollower(ctx context.Context) (isOpen bool, err error) {
 			return false, err
 		}
 	}
+}
+
+// enforceForFollower enforces rights, in case the follower waits because it may not, and tells it so.
+func (f *Follower) enforceForFollower(ctx context.Context) error {
+	if f.users.isSettled() {
+		return nil
+	}
+	if err := f.users.addUsers(ctx, f.Repository, f.primaryID, true /* enforces */); err != nil || !f.users.isSettled() {
+		return err
+	}
+	return f.amendClaim(ctx, func(o *repository.Ownership) { o.Users = f.users.choice() })
 }
 
 // isTakenBack reports whether the location is known to belong to the primary.

@@ -3,7 +3,6 @@ package standby
 import (
 	"cmp"
 	"context"
-	"crypto/x509"
 	"errors"
 	"fmt"
 
@@ -13,13 +12,15 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A standby gets the primary's users just before it opens. The claim tells the follower what the operator has chosen.
+// A standby opens only with the primary's rights, unless the operator has chosen to leave them out.
 //
-// Whoever can write to a location without encryption can forge both a user and a claim. So a separate follower never
-// adds users from such a location. The take-over adds them itself before it claims the location, and the follower only
-// enforces rights.
-//
-// Once the standby is open, the take-over checks the result. It completes what the follower was not allowed to do.
+//  1. The take-over refuses at once if it could not install them.
+//  2. Just before it claims the location, it adds the users. Whoever can write to a location without encryption can forge
+//     both a user and a claim, so a separate follower never adds users from such a location.
+//  3. The claim tells the follower what the operator has chosen, or that nothing is missing any more.
+//  4. Otherwise the follower enforces rights, as its last step before it opens the standby. The take-over leaves that to
+//     it, because enforcing would lock out a follower that has no user yet.
+//  5. A follower that may not set users waits. Then the take-over enforces rights, and says so in the claim.
 
 // primaryUsers holds the rights in the primary's newest known record. A follower needs them if the location is lost.
 type primaryUsers struct {
@@ -64,9 +65,6 @@ func (p *primaryUsers) hasRevisionOf(r *backup.Record) bool {
 // updateFromLocation reads the users of the newest record at the location. repo may be nil. If the location cannot be
 // read, the known users stay.
 func (p *primaryUsers) updateFromLocation(ctx context.Context, repo *repository.Repository, primary string) {
-	if p.record == nil {
-		p.source = rights.Source{Err: errors.New("this command cannot read the archive")}
-	}
 	if repo == nil {
 		return
 	}
@@ -85,59 +83,126 @@ type usersHandover struct {
 	standby backup.Cluster
 	// standbyMap may be out of date.
 	standbyMap  *shardmap.Map
-	certificate *x509.Certificate
+	credentials rights.Credentials
 	// isTakeOver is true in the process of a take-over. ordered is the choice that the operator has given to that
 	// process, and claimed is the one in the claim. Each is "" for the default.
 	isTakeOver       bool
 	ordered, claimed repository.UsersChoice
-	// obstacle, if not nil, says why the take-over installs nothing although it should.
-	obstacle error
+	// installed is the last result of the method addUsers.
+	installed rights.Result
+	// advised has the users for which the method advise has last run, and advice is what it has found.
+	advised *backup.RecordedUsers
+	advice  string
 }
 
 // choice returns the choice that applies, and that a claim must carry.
 func (h *usersHandover) choice() repository.UsersChoice {
-	if h.obstacle != nil {
-		return repository.SkipUsers
+	if h.claimed == repository.UsersInstalled {
+		return h.claimed
 	}
 	return cmp.Or(h.ordered, h.claimed)
 }
 
+// isSettled reports whether the standby may open whatever rights it has.
+func (h *usersHandover) isSettled() bool {
+	return h.choice() == repository.SkipUsers || h.choice() == repository.UsersInstalled
+}
+
 // transfer returns the transfer that the choice asks for. repo may be nil.
 func (h *usersHandover) transfer(repo *repository.Repository) rights.Transfer {
-	isEncrypted := repo != nil && repo.IsEncrypted()
-	isWanted := h.choice() == repository.InstallUsers || (h.choice() == "" && isEncrypted)
-	isTrusted := isEncrypted || h.ordered == repository.InstallUsers
-	return rights.Transfer{Source: h.newest(), Target: backup.RightsTarget(h.standby, h.standbyMap), Caller: rights.CallerOf(h.certificate, h.standbyMap),
-		AddsUsers: isWanted && isTrusted, Enforces: isWanted, WarnsInStatus: true}
+	source := h.newest()
+	if h.record == nil {
+		// With TLS, assume that the primary kept some certificates out.
+		source = rights.Source{Err: errors.New("this command cannot read the archive"), MayHaveEnforced: h.credentials.Certificate != nil}
+	}
+	isWanted := h.choice().Installs(repo)
+	isTrusted := h.ordered.Installs(repo)
+	return rights.Transfer{Source: source, Target: backup.RightsTarget(h.standby, h.standbyMap), Caller: h.credentials.At(h.standbyMap),
+		AddsUsers: isWanted && isTrusted, Enforces: isWanted, AcceptsExposure: h.isSettled(), WarnsInStatus: true}
 }
 
-// prepare is the part of a take-over that comes before the follower may open the standby. repo may be nil.
-func (h *usersHandover) prepare(ctx context.Context, repo *repository.Repository, primary string) {
-	if repo == nil || !h.transfer(repo).Enforces {
+// advise tells the operator of a follower what a take-over will need, whenever the primary's users change that.
+func (h *usersHandover) advise(ctx context.Context, repo *repository.Repository, logf func(string, ...any)) {
+	if h.isTakeOver || h.record == nil || h.record.Users == nil {
 		return
 	}
-	h.updateFromLocation(ctx, repo, primary)
-	t := h.transfer(repo)
-	if h.obstacle = t.CheckCaller(ctx); h.obstacle == nil && !repo.IsEncrypted() {
-		t.Enforces, t.WarnsInStatus = false, false
-		// The method complete reports any failure.
-		t.Run(ctx)
+	if h.advised != nil && h.advised.Revision == h.record.Users.Revision && h.advised.Unknown == h.record.Users.Unknown {
+		return
 	}
+	h.advised = h.record.Users
+	advice := ""
+	switch err := h.transfer(repo).Check(ctx); {
+	case errors.Is(err, rights.ErrUntrusted):
+		advice = "A take-over will need --users or --no-users, because the primary has users, and the archive is not encrypted"
+	case err != nil:
+		advice = fmt.Sprintf("A take-over with the credentials of this command will need --no-users: %v", err)
+	}
+	if advice != "" && advice != h.advice && ctx.Err() == nil {
+		logf("%s", advice)
+	}
+	h.advice = advice
 }
 
-// install is the last step before a standby opens. A take-over prints nothing here, because it reports the end result.
-func (h *usersHandover) install(ctx context.Context, repo *repository.Repository, logf func(string, ...any)) {
-	result := h.transfer(repo).Run(ctx)
+// check returns an error if a take-over could not give the standby the primary's rights. It changes nothing. repo may be
+// nil.
+func (h *usersHandover) check(ctx context.Context, repo *repository.Repository, primary string) error {
+	if h.isSettled() {
+		return nil
+	}
+	h.updateFromLocation(ctx, repo, primary)
+	if err := h.transfer(repo).Check(ctx); err != nil {
+		return fmt.Errorf("the standby stays closed: %w", rights.WithOverride(err))
+	}
+	return nil
+}
+
+// addUsers is the part of a take-over that comes before the follower may open the standby. If nothing is missing
+// afterwards, it changes the choice to UsersInstalled. repo may be nil.
+func (h *usersHandover) addUsers(ctx context.Context, repo *repository.Repository, primary string, enforces bool) error {
+	if err := h.check(ctx, repo, primary); err != nil || h.isSettled() {
+		return err
+	}
+	t := h.transfer(repo)
+	t.Enforces, t.WarnsInStatus = t.Enforces && enforces, false
+	addedCaller := h.installed.AddedCaller
+	h.installed = t.Run(ctx)
+	h.installed.AddedCaller = cmp.Or(h.installed.AddedCaller, addedCaller)
+	if err := h.installed.Exposure(); err != nil && h.installed.Err != nil {
+		return fmt.Errorf("the standby stays closed: %w", rights.WithOverride(err))
+	}
+	// If the users are unknown to this process, the follower may still know them, so it gets its turn first.
+	if h.installed.Summary() != "" || (enforces && t.Source.HasRights() && h.installed.Exposure() == nil) {
+		h.claimed = repository.UsersInstalled
+	}
+	return nil
+}
+
+// install is the last step before a standby opens. It returns an error if the standby must stay closed. A take-over prints
+// nothing here, because it reports the end result.
+func (h *usersHandover) install(ctx context.Context, repo *repository.Repository, logf func(string, ...any)) error {
+	if h.choice() == repository.UsersInstalled {
+		return nil
+	}
+	t := h.transfer(repo)
+	result := t.Run(ctx)
+	if err := result.Exposure(); err != nil && !h.isSettled() {
+		if h.isTakeOver {
+			return backup.Final(fmt.Errorf("the standby stays closed: %w", rights.WithOverride(err)))
+		}
+		// The cause is not wrapped, because the follower must wait even if it lacks a right.
+		return errors.New("the standby stays closed until flotilla take-over has installed the primary's rights, or has --no-users: " + err.Error())
+	}
 	if !h.isTakeOver && ctx.Err() == nil {
 		LogRights(result, logf)
 	}
+	return nil
 }
 
 // complete is the last step of a take-over. wasOpen is true if the standby had opened before the command began. Its
 // operator may have deleted users since, so only an order then changes them, and only until one has succeeded.
-func (h *usersHandover) complete(ctx context.Context, repo *repository.Repository, primary string, wasOpen bool) rights.Result {
+func (h *usersHandover) complete(ctx context.Context, repo *repository.Repository, primary string, wasOpen bool) (rights.Result, error) {
 	if h.claimed == repository.UsersInstalled {
-		return rights.Result{}
+		return h.installed, nil
 	}
 	h.updateFromLocation(ctx, repo, primary)
 	t := h.transfer(repo)
@@ -145,8 +210,12 @@ func (h *usersHandover) complete(ctx context.Context, repo *repository.Repositor
 		t.AddsUsers, t.Enforces, t.WarnsInStatus = false, false, false
 	}
 	r := t.Run(ctx)
-	r.Err = cmp.Or(r.Err, h.obstacle)
-	return r
+	r.AddedCaller = cmp.Or(r.AddedCaller, h.installed.AddedCaller)
+	// A follower of release 0.8.0 opens the standby even if it could not enforce rights.
+	if err := r.Exposure(); err != nil && t.Enforces && t.Source.Err == nil {
+		return r, fmt.Errorf("the standby has taken over, and serves, but %w", err)
+	}
+	return r, nil
 }
 
 // LogRights prints which of the primary's rights a former standby has.

@@ -12,7 +12,6 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
-	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/ops/backupjob"
@@ -25,7 +24,7 @@ func newBackupRestoreCommand(g *cli.Globals) *cobra.Command {
 		location locationFlags
 		point    RestorePoint
 		live     liveRestoreFlags
-		users    restoredUsers
+		users    usersFlags
 		bump     cli.RevisionBump = store.RestoreIncrement
 	)
 	command := &cobra.Command{
@@ -40,9 +39,11 @@ Until all keys are there and have been compared with the backup, the cluster doe
 not serve clients. If the command is interrupted, run it again with the same flags:
 it continues with the time that it chose first.
 
-With --users the cluster gets the users that it lacks before it opens, and enforces
-rights if the old one did. They are the newest users at LOCATION, whichever time you
-restore. Only an encrypted location has their passwords.
+Before it opens, the cluster gets the users that it lacks, and enforces rights if the
+old one did. They are the newest users at LOCATION, whichever time you restore. If
+LOCATION is not encrypted, that needs --users, because whoever can write to it could
+add a user. Such a location has no passwords. Only with --no-users does the cluster
+open less protected than the old one.
 
 With --keep-existing the cluster may have keys, and keeps serving. The command brings
 back the missing keys, and never changes one that exists. Keys that were deleted on
@@ -66,19 +67,24 @@ serves need --at or --backup.`,
 			if err = cmp.Or(err, point.check(c)); err != nil {
 				return err
 			}
-			if isLive && users.installs {
-				return cli.Usagef("--users is only for a whole restore: see flotilla backup users")
+			choice, err := users.choice()
+			if err != nil {
+				return err
+			}
+			if isLive && choice != "" {
+				return cli.Usagef("--users and --no-users are only for a whole restore: see flotilla backup users")
 			}
 			repo, err := location.open(ctx, args[0])
 			if err != nil {
 				return err
 			}
 			defer repo.Close()
-			nodes, err := g.Cluster.ConnectNodes()
+			connections, err := g.Cluster.ConnectNodes()
 			if err != nil {
 				return err
 			}
-			defer nodes.Close()
+			defer connections.Close()
+			nodes := successorOf(&g.Cluster, connections, choice)
 			point.isPartial = isLive
 			if !isLive {
 				if err := point.findInterrupted(ctx, nodes); err != nil {
@@ -107,8 +113,8 @@ serves need --at or --backup.`,
 				}
 				return err
 			}
-			users.cluster, users.certificate = nodes, g.Cluster.Certificate()
-			if err := users.read(ctx, repo, point.usersRecords); err != nil {
+			restored := &restoredUsers{choice: choice, records: point.usersRecords, cluster: nodes, credentials: credentialsOf(g)}
+			if err := restored.prepare(ctx, repo); err != nil {
 				return err
 			}
 			if live.DryRun {
@@ -117,10 +123,10 @@ serves need --at or --backup.`,
 				}
 				return point.Rebuild(ctx, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error { return countAll(c, b) })
 			}
-			if err := restoreAll(c, &point, repo, name, p, nodes, bump, &users); err != nil {
+			if err := restoreAll(c, &point, repo, name, p, nodes, bump, restored); err != nil {
 				return err
 			}
-			if err := users.finish(c, args[0]); err != nil {
+			if err := restored.finish(c, args[0]); err != nil {
 				return err
 			}
 			printTakeOverHint(c, repo, nodes, args[0])
@@ -131,7 +137,7 @@ serves need --at or --backup.`,
 	point.addFlags(command)
 	cli.AddYesFlag(command)
 	command.Flags().Var(&bump, "bump-revision", "start virtual etcds `N` revisions above a base that grows with the time of the restore")
-	command.Flags().BoolVar(&users.installs, "users", false, "install the newest users too, and enforce rights if the old cluster did")
+	users.addFlags(command)
 	live.addFlags(command)
 	return command
 }
@@ -157,7 +163,7 @@ func printTakeOverHint(c *cobra.Command, repo *repository.Repository, cluster ba
 
 // restoreAll restores the whole backup. It reads the backup before it closes the cluster to clients, because the
 // backup may turn out to be damaged.
-func restoreAll(c *cobra.Command, point *RestorePoint, repo *repository.Repository, name string, p *backup.Plan, nodes *admin.Nodes,
+func restoreAll(c *cobra.Command, point *RestorePoint, repo *repository.Repository, name string, p *backup.Plan, nodes backup.Cluster,
 	bump cli.RevisionBump, users *restoredUsers) error {
 	ctx := c.Context()
 	dir, remove, err := backupjob.TempDir(point.TempDir)
@@ -176,10 +182,10 @@ func restoreAll(c *cobra.Command, point *RestorePoint, repo *repository.Reposito
 	return point.rebuildIn(ctx, dir, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
 		b.RaiseRevisions(int64(bump))
 		var warning string
-		b.BeforeOpening = func(ctx context.Context, m *shardmap.Map) {
+		b.BeforeOpening = func(ctx context.Context) error {
 			// The setting comes first, because the rights may not allow the caller to change it.
 			warning = backup.InheritNotifications(ctx, nodes, users.records.Own)
-			users.transfer(ctx, m)
+			return users.install(ctx)
 		}
 		if err := warnOfBrokenKeys(c, b, nil /* selection */); err != nil {
 			return err

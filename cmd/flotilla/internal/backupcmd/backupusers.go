@@ -2,7 +2,6 @@ package backupcmd
 
 import (
 	"context"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -16,66 +15,92 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/ops/rights"
 	"github.com/flotilla-kv/flotilla/internal/ops/userfile"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
+
+// usersFlags holds the flags that say whether a successor gets the users of the old cluster.
+type usersFlags struct{ installs, skips bool }
+
+func (f *usersFlags) addFlags(c *cobra.Command) {
+	c.Flags().BoolVar(&f.installs, "users", false, "install the old cluster's users, even if the location is not encrypted")
+	c.Flags().BoolVar(&f.skips, "no-users", false, "open the cluster without the old one's users, and do not turn the enforcement of rights on")
+}
+
+// choice returns "" if neither flag is set.
+func (f *usersFlags) choice() (repository.UsersChoice, error) {
+	switch {
+	case f.installs && f.skips:
+		return "", cli.Usagef("--users and --no-users cannot be used together")
+	case f.installs:
+		return repository.InstallUsers, nil
+	case f.skips:
+		return repository.SkipUsers, nil
+	}
+	return "", nil
+}
 
 // restoredUsers handles the users in a whole restore.
 type restoredUsers struct {
-	// installs is the flag --users.
-	installs bool
-
+	choice      repository.UsersChoice
 	records     backup.UsersRecords
-	source      rights.Source
 	cluster     backup.Cluster
-	certificate *x509.Certificate
-	// result is nil until transfer has run.
+	credentials rights.Credentials
+
+	// transfer is set by the method prepare.
+	transfer rights.Transfer
+	// result is nil until the method install has run.
 	result *rights.Result
 }
 
-// read reads the users of the records. With --users it fails if they are unknown, so that no restore begins.
-func (u *restoredUsers) read(ctx context.Context, repo *repository.Repository, records backup.UsersRecords) error {
-	u.records, u.source = records, records.Read(ctx, repo)
-	if u.installs && u.source.Err != nil {
+// prepare reads the users of the records, and fails if the restored cluster could not open with them.
+func (u *restoredUsers) prepare(ctx context.Context, repo *repository.Repository) error {
+	m, err := u.cluster.Map(ctx)
+	if err != nil || m.ClusterID == u.records.Newest.ClusterID {
+		// If the cluster has made the record itself, its own users are newer.
+		return err
+	}
+	installs := u.choice.Installs(repo)
+	u.transfer = rights.Transfer{Source: u.records.Read(ctx, repo), Caller: u.credentials.At(m), Target: backup.RightsTarget(u.cluster, m),
+		AddsUsers: installs, Enforces: installs, AcceptsExposure: u.choice == repository.SkipUsers, WarnsInStatus: true}
+	switch unknown := u.transfer.Source.Err; {
+	case u.choice == repository.SkipUsers:
+		return nil
+	case u.choice == repository.InstallUsers && unknown != nil:
 		return fmt.Errorf("nothing was restored: the users are unknown, because %w. "+
-			"Restore without --users, and load them with flotilla user set --file", u.source.Err)
+			"Restore with --no-users, and load them with flotilla user set --file", unknown)
+	}
+	if err := u.transfer.Check(ctx); err != nil {
+		return fmt.Errorf("nothing was restored: %w", rights.WithOverride(err))
 	}
 	return nil
 }
 
-// transfer installs the users if --users is given, and finds out what is missing.
-func (u *restoredUsers) transfer(ctx context.Context, m *shardmap.Map) {
-	if m.ClusterID == u.records.Newest.ClusterID {
-		// The cluster has made the record itself, so its own users are newer.
-		u.result = new(rights.Result)
-		return
-	}
-	result := rights.Transfer{Source: u.source, Target: backup.RightsTarget(u.cluster, m), Caller: rights.CallerOf(u.certificate, m),
-		AddsUsers: u.installs, Enforces: u.installs, WarnsInStatus: true}.Run(ctx)
+// install installs the users as chosen. It returns an error if the cluster must not open.
+func (u *restoredUsers) install(ctx context.Context) error {
+	result := u.transfer.Run(ctx)
 	u.result = &result
+	if err := result.Exposure(); err != nil && !u.transfer.AcceptsExposure {
+		return rights.WithOverride(err)
+	}
+	return nil
 }
 
 // finish prints which rights the restored cluster has. dest is the location as the user has named it.
 func (u *restoredUsers) finish(c *cobra.Command, dest string) error {
 	if u.result == nil {
-		// An earlier attempt has written all keys, perhaps without --users.
-		m, err := u.cluster.Map(c.Context())
-		if err != nil {
-			return fmt.Errorf("all keys are restored, but the users could not be checked: %w", err)
+		// An earlier attempt has written all keys, perhaps with --no-users.
+		if err := u.install(c.Context()); err != nil {
+			return fmt.Errorf("the cluster is open, but %w", err)
 		}
-		u.transfer(c.Context(), m)
 	}
 	if summary := u.result.Summary(); summary != "" {
 		fmt.Fprintln(c.ErrOrStderr(), summary)
 	}
-	if u.installs && !u.source.HasRights() {
-		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: --users has installed nothing, because cluster %s had no users and did not enforce rights\n",
+	if u.choice == repository.InstallUsers && !u.transfer.Source.HasRights() {
+		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: --users has installed nothing, because cluster %s had no rights that this one lacks\n",
 			u.records.Newest.ClusterID)
 	}
 	advice := fmt.Sprintf("`flotilla backup users %s --cluster %s%s` prints the users for `flotilla user set --file`",
 		cli.ShellQuote(dest), cli.ShellQuote(u.records.Own.ClusterID), cli.GivenFlags(c, "key-file"))
-	if !u.installs {
-		advice = "only a restore with --users installs them. " + advice
-	}
 	for _, warning := range u.result.Warnings(advice) {
 		fmt.Fprintln(c.ErrOrStderr(), "flotilla: warning:", warning)
 	}
@@ -164,4 +189,9 @@ func printRecordedUsers(out io.Writer, source rights.Source) error {
 		}
 	}
 	return nil
+}
+
+// credentialsOf returns what the command presents to the cluster in --server.
+func credentialsOf(g *cli.Globals) rights.Credentials {
+	return rights.Credentials{Certificate: g.Cluster.Certificate()}
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/ops/backupjob"
 	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 )
@@ -29,7 +30,7 @@ func (f *followFlags) addFlags(c *cobra.Command) {
 
 // withFollower calls the function use with a standby.Follower that writes to the cluster in --server. It leaves the
 // follower's field Repository unset, which is the location to read from.
-func (f *followFlags) withFollower(c *cobra.Command, g *cli.Globals, use func(*standby.Follower) error) error {
+func (f *followFlags) withFollower(c *cobra.Command, g *cli.Globals, users repository.UsersChoice, use func(*standby.Follower) error) error {
 	nodes, err := g.Cluster.ConnectNodes()
 	if err != nil {
 		return err
@@ -40,7 +41,7 @@ func (f *followFlags) withFollower(c *cobra.Command, g *cli.Globals, use func(*s
 		return err
 	}
 	defer remove()
-	return use(&standby.Follower{Standby: nodes, Certificate: g.Cluster.Certificate(), Dir: dir, Logf: linePrinter(c.OutOrStdout()),
+	return use(&standby.Follower{Standby: successorOf(&g.Cluster, nodes, users), Credentials: credentialsOf(g), Dir: dir, Logf: linePrinter(c.OutOrStdout()),
 		BeginStage: stagePrinter(c.ErrOrStderr())})
 }
 
@@ -95,7 +96,7 @@ the name that "flotilla status" shows.`,
 				return standby.WithTakeOverAdvice(err)
 			}
 			defer repo.Close()
-			return f.withFollower(c, g, func(follower *standby.Follower) error {
+			return f.withFollower(c, g, "" /* users */, func(follower *standby.Follower) error {
 				follower.Repository = repo
 				err := follower.Run(c.Context())
 				if errors.Is(err, context.Canceled) && c.Context().Err() != nil {

@@ -8,16 +8,14 @@ import (
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
-	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 )
 
 func NewTakeOverCommand(g *cli.Globals) *cobra.Command {
 	var (
-		f followFlags
-		o standby.TakeOverOptions
-
-		users, noUsers bool
+		f     followFlags
+		o     standby.TakeOverOptions
+		users usersFlags
 	)
 	command := &cobra.Command{
 		Use:   "take-over [LOCATION]",
@@ -39,7 +37,8 @@ which takes about as long as a restore. If it is interrupted, run it again.
 
 Before it opens, the standby gets the primary's users that it lacks, and enforces
 rights if the primary did. If the archive is not encrypted, that needs --users, because
-whoever can write to it could add a user. Such an archive has no passwords.`,
+whoever can write to it could add a user. Such an archive has no passwords. Only with
+--no-users does the standby open less protected than the primary.`,
 		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) (err error) {
 			switch {
@@ -47,17 +46,14 @@ whoever can write to it could add a user. Such an archive has no passwords.`,
 				return cli.Usagef("--go-back and --ignore-archive need --accept-loss")
 			case o.AllowRollback && o.IgnoreArchive:
 				return cli.Usagef("--go-back and --ignore-archive cannot be used together")
-			case users && noUsers:
-				return cli.Usagef("--users and --no-users cannot be used together")
-			case users:
-				o.Users = repository.InstallUsers
-			case noUsers:
-				o.Users = repository.SkipUsers
+			}
+			if o.Users, err = users.choice(); err != nil {
+				return err
 			}
 			if o.Archive, err = f.location.locationOf(cmp.Or(args...)); err != nil {
 				return err
 			}
-			return f.withFollower(c, g, func(follower *standby.Follower) error {
+			return f.withFollower(c, g, o.Users, func(follower *standby.Follower) error {
 				result, err := follower.TakeOver(c.Context(), o)
 				if err != nil {
 					return err
@@ -81,8 +77,7 @@ whoever can write to it could add a user. Such an archive has no passwords.`,
 		"open the standby with what it has, even if the archive may still exist")
 	command.Flags().BoolVar(&o.AllowRollback, "go-back", false,
 		"go back before damaged files, even if that deletes more than a minute of writes from the standby")
-	command.Flags().BoolVar(&users, "users", false, "install the primary's users, even if the archive is not encrypted")
-	command.Flags().BoolVar(&noUsers, "no-users", false, "do not install the primary's users, and do not enforce rights")
+	users.addFlags(command)
 	return cli.AsOrder(g, command, cli.AlwaysWaits)
 }
 

@@ -49,15 +49,21 @@ type Ownership struct {
 	number int
 }
 
-// UsersChoice says whether a standby gets the users of its primary.
+// UsersChoice says whether a successor gets the users of the old cluster.
 type UsersChoice string
 
-// The choices of a take-over. It sets UsersInstalled once it has seen that the standby has all users.
+// The choices of a take-over. It sets UsersInstalled once it has seen that the standby lacks none of the rights.
 const (
 	InstallUsers   UsersChoice = "install"
 	SkipUsers      UsersChoice = "skip"
 	UsersInstalled UsersChoice = "installed"
 )
+
+// Installs reports whether a successor is to get the users at a location, which may be nil. By default it does only if the
+// location is encrypted, because whoever can write to another one could forge a user.
+func (c UsersChoice) Installs(r *Repository) bool {
+	return c == InstallUsers || (c == "" && r != nil && r.IsEncrypted())
+}
 
 // Owner returns the ID of the cluster that owns the repository, or "" if none has claimed it.
 func (r *Repository) Owner(ctx context.Context) (id string, err error) {
