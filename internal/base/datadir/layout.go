@@ -76,7 +76,8 @@ func stores() []store { return []store{{LogDir, disk.LogStore}, {StateDir, disk.
 const namesShownMax = 5
 
 // Check returns an error that matches disk.ErrForeign if the program would take over somebody else's files in dir. It
-// changes nothing, and must be called before anything is written there.
+// also refuses a new directory whose volume is not mounted. It changes nothing, and must be called before anything is
+// written there.
 //
 // A new directory may hold other files, but none with a name of the layout. The directories of the stores may exist if
 // they are empty, so that they can be mount points. The log is claimed before anything else is created, so a directory
@@ -88,6 +89,9 @@ func (l Layout) Check(fs vfs.FS, dir string) error {
 	}
 	taken := found.inUnclaimedStores
 	if !found.wasUsed {
+		if err := checkMounted(fs, dir); err != nil {
+			return err
+		}
 		taken = append(taken, found.inLayout...)
 	}
 	if len(taken) == 0 {
