@@ -31,8 +31,10 @@ func main() {
 		stdout, stderr io.Writer = os.Stdout, os.Stderr
 		finish                   = func() {}
 	)
-	if isServer(os.Args[1:]) {
-		relaxTimers()
+	args := os.Args[1:]
+	if isServer(args) {
+		relaxTimers() // This may start the program again, with os.Args.
+		args = runcmd.HidePassword(args)
 		signal.Ignore(syscall.SIGPIPE) // The reader of the log may go away.
 		out := logqueue.Open(os.Stdout, os.Stderr)
 		runcmd.CaptureLibraries(out.Stderr)
@@ -44,7 +46,7 @@ func main() {
 	}
 	// The signals stay caught until the exit, so that a second one cannot cut the log short.
 	ctx, _ := signal.NotifyContext(context.Background(), stopSignals...)
-	code := run(ctx, os.Args[1:], os.Stdin, stdout, stderr)
+	code := run(ctx, args, os.Stdin, stdout, stderr)
 	finish()
 	os.Exit(exitStatus(code))
 }

@@ -3,11 +3,14 @@
 package process
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
+	"fmt"
 	"os"
 	"os/signal"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"syscall"
 	"testing"
@@ -60,6 +63,27 @@ func TestANodeUnderAServiceManager(t *testing.T) {
 		t.Errorf("exit code %d of a node under another name, want 1", code)
 	}
 	checkJSONLog(t, renamedNode, "belongs to node n1")
+}
+
+func TestThePasswordLeavesTheListOfProcesses(t *testing.T) {
+	t.Parallel()
+	if runtime.GOOS != "linux" {
+		t.Skip("needs /proc")
+	}
+	c := processes.New(t, 2)
+	c.Adjust = func(i int, line []string) []string {
+		return append(line, [][]string{{"--resp-password", "sesame"}, {"--resp-password=sesame"}}[i]...)
+	}
+	c.Bootstrap(2, cluster.Shape{Replicas: 1, Groups: 2})
+	for i := range 2 {
+		shown, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", c.Process(i).Cmd.Process.Pid))
+		if err != nil || !bytes.Contains(shown, []byte("--resp-password")) || bytes.Contains(shown, []byte("sesame")) {
+			t.Errorf("the list of processes shows %q (%v), want the flag without its value", shown, err)
+		}
+		if err := c.RedisWith(redis.Options{Addr: c.RESP(i), Password: "sesame"}).Set(t.Context(), "key", "value", 0).Err(); err != nil {
+			t.Error(err)
+		}
+	}
 }
 
 // checkJSONLog checks that every log line is a JSON object without duplicate keys, and that the log contains all
