@@ -16,6 +16,9 @@ func printWelcome(out io.Writer, o Options, running []int) {
 	var text strings.Builder
 	fmt.Fprintf(&text, "\nWeb page:      http://%s\n", o.addr(first, httpOffset))
 	fmt.Fprintf(&text, "Redis clients: %s, or the finder port %s for Cluster and Sentinel clients\n", o.addr(first, respOffset), o.addr(first, finderOffset))
+	if o.DataDir == "" {
+		text.WriteString("Data:          temporary, and deleted when this command ends; --data-dir keeps it\n")
+	}
 	text.WriteString("\nTry in another terminal, and watch the page:\n")
 	if o.port(first, grpcOffset) != BasePortDefault {
 		fmt.Fprintf(&text, "  export FLOTILLA_SERVER=%s\n", o.addr(first, grpcOffset))
