@@ -122,6 +122,9 @@ func Start(options Options) (*Node, error) {
 	recentLog := new(bundle.Log)
 	options.Logger = recentLog.Tee(cmp.Or(options.Logger, slog.New(slog.DiscardHandler)))
 	options = withValidText(options)
+	if err := options.CheckExposure(context.Background()); err != nil { // Package hosts sets a timeout for each lookup.
+		return nil, err
+	}
 	if err := datadir.OfNode().Check(vfs.Default, options.DataDir); err != nil {
 		return nil, err
 	}

@@ -59,6 +59,7 @@ type Options struct {
 	Join []string
 	// ClusterName is the name of the node's cluster, and may be empty. A new node joins no cluster that has another name.
 	// Without Join, it joins only one that has this name. It gives the name to a cluster that it creates.
+	// With neither, it joins only a cluster that a new node creates after the two have met.
 	ClusterName string
 	// Zone is the node's failure zone. It may be empty.
 	Zone string
@@ -70,6 +71,9 @@ type Options struct {
 
 	// GossipKey encrypts gossip. It has 16, 24 or 32 bytes, or is nil for plain text.
 	GossipKey []byte
+	// Insecure allows ports beyond loopback without TLS or GossipKey. Anyone who reaches them can then change all data.
+	// A node on a Network of its own does not need it.
+	Insecure bool
 	// RespPassword is the password for AUTH. It may be empty.
 	RespPassword string
 	// HTTPPassword protects the HTTP port, except for metrics and health checks. It may be

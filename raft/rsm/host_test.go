@@ -16,6 +16,31 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
+func TestAnOpenPortNeedsProtection(t *testing.T) {
+	const local, remote = "127.0.0.1:0", "192.0.2.1:7000"
+	withTLS := &tls.Config{RootCAs: tlstest.NewCA(t, "ca").Pool()}
+	for _, c := range []struct {
+		o Options
+		// wanted is the option that the refusal names, or "" if the options are accepted.
+		wanted string
+	}{
+		{Options{Addr: local, GossipListen: "localhost:0"}, ""},
+		{Options{Addr: remote, Listen: local}, ""},
+		{Options{Addr: remote}, "TLS"},
+		{Options{Addr: local, Listen: ":7000"}, "TLS"},
+		{Options{Addr: local, GossipListen: remote}, "GossipKey"},
+		{Options{Addr: remote, GossipListen: remote, TLS: withTLS, GossipKey: make([]byte, 16)}, ""},
+		{Options{Addr: remote, GossipListen: remote, Insecure: true}, ""},
+	} {
+		c.o.Dir, c.o.Self = "unused", 1
+		if _, err := c.o.withDefaults(); c.wanted != "" {
+			wantError(t, err, "set option "+c.wanted+", or Insecure")
+		} else if err != nil {
+			t.Errorf("%+v: %v", c.o, err)
+		}
+	}
+}
+
 func TestBadOptionsAreExplained(t *testing.T) {
 	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.start(1)

@@ -2,6 +2,7 @@ package rsm
 
 import (
 	"cmp"
+	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -54,8 +55,11 @@ type Options struct {
 
 	// TLS secures the connections between nodes. It needs this node's certificate, for both server and
 	// client use, and RootCAs. Unless ClientAuth is set, only nodes with a certificate from these
-	// authorities are admitted. Without TLS, anyone who reaches Addr can change the data.
+	// authorities are admitted.
 	TLS *tls.Config
+	// Insecure allows a port beyond loopback without TLS, and gossip there without GossipKey. Anyone who reaches
+	// the port can then change the data.
+	Insecure bool
 	// Logger gets the host's log. Default: only warnings and errors, to slog.Default.
 	Logger *slog.Logger
 	// Network replaces the network of the operating system, for tests.
@@ -134,6 +138,34 @@ func (o Options) check() error {
 			return fmt.Errorf("option Peers: nodes %d and %d both have the address %s", other, node, addr)
 		}
 		owners[addr] = node
+	}
+	return o.checkExposure()
+}
+
+// checkExposure refuses an unprotected port beyond loopback. It checks the resolved address, because a host name can
+// resolve to anything.
+func (o Options) checkExposure() error {
+	if o.Insecure || o.Network != nil {
+		return nil
+	}
+	for _, port := range []struct {
+		listen, protection string
+		isProtected        bool
+	}{{o.Listen, "TLS", o.TLS != nil}, {o.GossipListen, "GossipKey", len(o.GossipKey) > 0}} {
+		if port.listen == "" || port.isProtected {
+			continue
+		}
+		host, _, err := net.SplitHostPort(port.listen)
+		if err != nil {
+			return hosts.HostPortError(port.listen)
+		}
+		addr, err := hosts.Resolve(context.Background(), host) // Package hosts sets a timeout.
+		if err != nil {
+			return err
+		}
+		if !addr.IsLoopback() {
+			return fmt.Errorf("%s is beyond loopback: set option %s, or Insecure if you trust the network", port.listen, port.protection)
+		}
 	}
 	return nil
 }

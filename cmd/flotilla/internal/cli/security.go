@@ -1,8 +1,6 @@
 package cli
 
 import (
-	"context"
-	"fmt"
 	"log/slog"
 	"os"
 	"strings"
@@ -11,7 +9,6 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
-	"github.com/flotilla-kv/flotilla/node"
 )
 
 // tlsFlags lists the TLS flags of every command, with the environment variables that supply their defaults.
@@ -33,33 +30,6 @@ func RefuseTLSFlags(flags *pflag.FlagSet) error {
 		if flags.Changed(f.name) {
 			return Usagef("--%s: flotilla dev does not support TLS; use flotilla start", f.name)
 		}
-	}
-	return nil
-}
-
-// CheckExposure refuses to open an unprotected port beyond loopback, unless insecure is set. TLS protects gRPC, RESP
-// and HTTP, and a key protects gossip. It checks the resolved address, because a host name can resolve to anything.
-func CheckExposure(ctx context.Context, o *node.Options, insecure bool) error {
-	ports, err := o.Ports(ctx)
-	if err != nil {
-		return err
-	}
-	for _, port := range ports {
-		protected, protection, remedy := o.TLS.Given(), "TLS", "use --tls-ca, --tls-cert and --tls-key"
-		if port.Name == "gossip" {
-			protected, protection, remedy = o.GossipKey != nil, "gossip key", "use --gossip-key-file"
-		}
-		if protected || port.Opens.Addr().IsLoopback() {
-			continue
-		}
-		addr := port.Listen
-		if resolved := port.Opens.String(); resolved != addr {
-			addr += " (" + resolved + ")"
-		}
-		if !insecure {
-			return fmt.Errorf("%s is beyond loopback and has no %s: %s, listen on 127.0.0.1, or allow it with --insecure", addr, protection, remedy)
-		}
-		o.Logger.Warn("listening beyond loopback without "+protection, "listen", addr)
 	}
 	return nil
 }

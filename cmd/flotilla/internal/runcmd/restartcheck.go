@@ -100,12 +100,11 @@ func (r *restartCheck) check() error {
 	if err := nextOptions.Validate(); err != nil {
 		return err
 	}
-	insecure, _ := flags.GetBool("insecure")
-	return r.checkChanges(nextOptions, insecure)
+	return r.checkChanges(nextOptions)
 }
 
 // checkChanges checks the options of the next start against those of the running node.
-func (r *restartCheck) checkChanges(nextOptions node.Options, insecure bool) error {
+func (r *restartCheck) checkChanges(nextOptions node.Options) error {
 	if nextOptions.DataDir != r.running.DataDir && !isSameFile(nextOptions.DataDir, r.running.DataDir) {
 		if err := checkHasLog(nextOptions.DataDir); err != nil {
 			return err
@@ -130,10 +129,11 @@ func (r *restartCheck) checkChanges(nextOptions node.Options, insecure bool) err
 	o.EtcdListen = nextOptions.EtcdListen
 	o.TLS = nextOptions.TLS
 	o.GossipKey = nextOptions.GossipKey
+	o.Insecure = nextOptions.Insecure
 	o.Logger = nextOptions.Logger
 	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
-	return cli.CheckExposure(ctx, &o, insecure)
+	return o.CheckExposure(ctx)
 }
 
 func isSameFile(a, b string) bool {

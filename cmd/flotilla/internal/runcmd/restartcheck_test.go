@@ -132,7 +132,7 @@ func TestRestartCheckNoticesRemovedTLSFiles(t *testing.T) {
 	r.running.TLS.CA = "ca.pem"
 	r.running.TLS.Cert = "node.pem"
 	r.running.TLS.Key = "node.key"
-	if err := r.checkChanges(nextOptions, false /* insecure */); !strings.Contains(fmt.Sprint(err), "no longer has the TLS files") {
+	if err := r.checkChanges(nextOptions); !strings.Contains(fmt.Sprint(err), "no longer has the TLS files") {
 		t.Errorf("got %v, want an error about the missing TLS files", err)
 	}
 }

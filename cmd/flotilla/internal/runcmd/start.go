@@ -74,7 +74,6 @@ type starter struct {
 	g                *cli.Globals
 	options          node.Options
 	log              logFlags
-	insecure         bool
 	keyFile          string
 	respPasswordFile string
 	httpPasswordFile string
@@ -121,12 +120,12 @@ func (s *starter) addFlags(command *cobra.Command) {
 	addClusterNameFlag(flags, &s.options.ClusterName, "`NAME` of the cluster; a new node joins no cluster with another name")
 	flags.StringVar(&s.options.Zone, "zone", "", "name of the failure zone, such as a rack; the replicas of a group are spread over zones")
 	flags.StringVar(&s.keyFile, "gossip-key-file", "", "`FILE` with the key that encrypts gossip: 16, 24 or 32 bytes, the same on all nodes")
-	flags.StringVar(&s.options.RespPassword, "resp-password", "", "password for Redis clients (AUTH, HELLO); visible to other users of this machine, so prefer --resp-password-file")
+	flags.StringVar(&s.options.RespPassword, "resp-password", "", "password for Redis clients (AUTH, HELLO); other users of this machine can see it while the node starts, so prefer --resp-password-file")
 	flags.StringVar(&s.respPasswordFile, "resp-password-file", "", "`FILE` with the password for Redis clients")
 	command.MarkFlagsMutuallyExclusive("resp-password", "resp-password-file")
 	flags.StringVar(&s.httpPasswordFile, "http-password-file", "", "`FILE` with the password for the HTTP port; metrics and health checks need none")
 	flags.BoolVar(&s.options.Pprof, "pprof", false, "serve Go profiles at /debug/pprof on the HTTP port")
-	flags.BoolVar(&s.insecure, "insecure", false, "allow ports that are open to the network without TLS or gossip key")
+	flags.BoolVar(&s.options.Insecure, "insecure", false, "allow ports that are open to the network without TLS or gossip key")
 	flags.DurationVar(&s.lifecycle.StopDelay, "stop-delay", 0, "on SIGTERM, serve for this long before stopping, while /readyz already fails; load balancers need it to send new connections elsewhere")
 	flags.BoolVar(&s.lifecycle.Rejoin, "rejoin", false, "if an operator has removed this node from the cluster, delete its data and join as a new node")
 	addMemoryFlag(flags, &s.options.Memory)
@@ -212,7 +211,8 @@ func (s *starter) run(c *cobra.Command, _ []string) (err error) {
 	if _, err := s.load(s.options.Logger); err != nil {
 		return err
 	}
-	if err := cli.CheckExposure(c.Context(), &s.options, s.insecure); err != nil {
+	// The check of restarts reuses the resolved addresses.
+	if _, err := s.options.Ports(c.Context()); err != nil {
 		return err
 	}
 	if err := devcluster.KeepDataDir(s.options.DataDir); err != nil {
