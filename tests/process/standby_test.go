@@ -222,7 +222,7 @@ func TestLongExport(t *testing.T) {
 	c.MustRun("etcd", "create", "left")
 	writers, dir, tempDir := newTransferWriters(t, c), filepath.Join(t.TempDir(), "place"), t.TempDir()
 	c.StartArchive(dir, "1s")
-	args := []string{"export", dir, "redis://" + server.Addr, "--temp", tempDir}
+	args := []string{"export", dir, "redis://" + server.Addr, "--temp", tempDir, "--accept-loss"} // The flag leaves the etcd out.
 
 	mustDo(target, "SET", "other", "v")
 	if refusedExport := launch(t, "export", args...); refusedExport.WaitExit(wait.Deadline) == 0 || !refusedExport.HasPrinted("has keys") {

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/exporter"
 	"github.com/flotilla-kv/flotilla/internal/ops/standby"
@@ -102,11 +104,13 @@ func TestAnExportNamesAllThatTheServerCannotStore(t *testing.T) {
 		mustRunCommand(t, kv, "MSET", "a", 1, "b", 2, "c", 3, "d", 4)
 		mustRunCommand(t, kv, "SETBIT", "large", 9<<20, 1)
 		mustRunCommand(t, kv.Database(2), "SET", "far", "v")
+		_, createErr := virtual.Call(t.Context(), virtual.Etcd{Cluster: kv, Name: "a"}, store.Create, new(store.Creation))
+		mustSucceed(t, createErr)
 		r.startArchive(r.primary)
 		err := fmt.Sprint(r.startExport(server, func() {}).wait())
 		if !strings.Contains(err, `"large" has more than`) || !strings.Contains(err, `"far" is in database 2`) ||
-			server.Do(t, "DBSIZE") != ":0\r\n" {
-			t.Errorf("the server has %q keys, and the export ended with %s; want no keys, and an error that names both problem keys", server.Do(t, "DBSIZE"), err)
+			!strings.Contains(err, "is a virtual etcd") || server.Do(t, "DBSIZE") != ":0\r\n" {
+			t.Errorf("the server has %q keys, and the export ended with %s; want no keys, and an error that names the three problem keys", server.Do(t, "DBSIZE"), err)
 		}
 	})
 }

@@ -31,8 +31,9 @@ type copier struct {
 	replayed *backup.ReplayedCluster
 	server   *server
 	// now is the replayed cluster's time. Keys that expire by then are skipped.
-	now           int64
-	onSkippedEtcd func(etcd []byte)
+	now int64
+	// skipEtcd is called for each virtual etcd. An error refuses the export.
+	skipEtcd func(etcd []byte) error
 
 	largeKeys map[string]*largeKey
 	// bytes counts the payload bytes sent.
@@ -53,8 +54,8 @@ type largeKey struct {
 	changed bool
 }
 
-func newCopier(m *backup.ReplayedCluster, server *server, now int64, onSkippedEtcd func([]byte)) *copier {
-	return &copier{replayed: m, server: server, now: now, onSkippedEtcd: onSkippedEtcd, largeKeys: make(map[string]*largeKey)}
+func newCopier(m *backup.ReplayedCluster, server *server, now int64, skipEtcd func([]byte) error) *copier {
+	return &copier{replayed: m, server: server, now: now, skipEtcd: skipEtcd, largeKeys: make(map[string]*largeKey)}
 }
 
 // inShard calls the function do with a view of a shard.
@@ -127,8 +128,7 @@ func (c *copier) encode(view *rebuild.View, r rebuild.Record) (e encodedKey, err
 	case r.Expires != 0 && r.Expires <= c.now, isOwned:
 		return e, nil
 	case isEtcd(r):
-		c.onSkippedEtcd(key)
-		return e, nil
+		return e, c.skipEtcd(key)
 	case db >= c.server.databases:
 		return e, permanentErrorf("the key %.200q is in database %d, which %s does not have", key, db, c.server.addr)
 	case hasTimedFields(r) && !c.server.hasFieldExpiry:

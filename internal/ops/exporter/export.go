@@ -25,6 +25,8 @@ type Export struct {
 	Redis      remote.Server
 	// Dir is a directory for temporary files, about as large as the data. It must not exist yet.
 	Dir string
+	// AcceptLoss leaves virtual etcds out, and allows a location at which the export cannot record its end.
+	AcceptLoss bool
 	// Logf tells the user what happens.
 	Logf func(format string, args ...any)
 	// BeginStage is called when a long step begins. Its argument is "read" for reading the archive, and "written" for
@@ -63,6 +65,9 @@ func (e *Export) Run(ctx context.Context) (keys int64, err error) {
 	}
 	if e.clusterID == "" {
 		return 0, fmt.Errorf("no cluster archives to %s: run flotilla backup archive first", e.Repository)
+	}
+	if err := e.checkMayRecordEnd(ctx); err != nil {
+		return 0, err
 	}
 	if e.server, err = connect(ctx, e.Redis, e.clusterID); err != nil {
 		return 0, err
@@ -249,8 +254,9 @@ func (e *Export) finish(ctx context.Context, freezeWatch *backup.FreezeWatch) er
 	switch err := e.Repository.SwapOwnership(ctx, oldOwnership, newOwnership); {
 	case errors.Is(err, repository.ErrInUse):
 		return fmt.Errorf("it has to start anew: %w", backup.ErrThawed)
+	case err != nil && !e.AcceptLoss:
+		return err
 	case err != nil:
-		// Only warn, because an export does not require write access.
 		e.Logf("WARNING: flotilla freeze --undo will not know that the export has finished: %v", err)
 	}
 	err = e.copier.finish(ctx)
@@ -271,7 +277,7 @@ func (e *Export) fill(ctx context.Context, now int64) (err error) {
 	if e.server, err = connect(ctx, e.Redis, e.clusterID); err != nil {
 		return err
 	}
-	e.copier = newCopier(e.replayed, e.server, now, e.warnOfSkippedEtcd)
+	e.copier = newCopier(e.replayed, e.server, now, e.skipEtcd)
 	if err := e.copier.checkAllKeys(ctx); err != nil {
 		return err
 	}
@@ -288,10 +294,30 @@ func (e *Export) fill(ctx context.Context, now int64) (err error) {
 	return err
 }
 
-// warnOfSkippedEtcd warns that a virtual etcd is skipped, once for each etcd.
-func (e *Export) warnOfSkippedEtcd(key []byte) {
+// skipEtcd refuses a virtual etcd, because no Redis can store it. With AcceptLoss it warns instead, once for each etcd.
+func (e *Export) skipEtcd(key []byte) error {
+	if !e.AcceptLoss {
+		return permanentErrorf("the key %.200q is a virtual etcd: save it with etcdctl snapshot save, and add --accept-loss to leave it out", key)
+	}
 	if !e.warnedEtcds[string(key)] {
 		e.warnedEtcds[string(key)] = true
 		e.Logf("WARNING: the virtual etcd %.200q is left out: save it with etcdctl snapshot save", key)
 	}
+	return nil
+}
+
+// checkMayRecordEnd rewrites the location's ownership unchanged, so that a lack of write access shows before the freeze.
+func (e *Export) checkMayRecordEnd(ctx context.Context) error {
+	if e.AcceptLoss {
+		return nil
+	}
+	current, err := e.Repository.Ownership(ctx)
+	if err != nil {
+		return err
+	}
+	if err := e.Repository.SwapOwnership(ctx, current, current); err != nil && !errors.Is(err, repository.ErrInUse) {
+		return fmt.Errorf("the export cannot record its end at the location, so flotilla freeze --undo could let both sides "+
+			"take writes: %w. Give it write access, or add --accept-loss", err)
+	}
+	return nil
 }

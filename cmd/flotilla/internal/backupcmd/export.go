@@ -13,8 +13,9 @@ import (
 
 func NewExportCommand() *cobra.Command {
 	var (
-		f     followFlags
-		redis cli.RedisFlags
+		f          followFlags
+		redis      cli.RedisFlags
+		acceptLoss bool
 	)
 	command := &cobra.Command{
 		Use:   "export LOCATION URL",
@@ -31,7 +32,8 @@ Nothing else may write to the Redis until then. If anything does, the command en
 and deletes nothing. If the connection breaks, or the command is run again, it deletes
 its own keys and starts anew.
 
-Virtual etcds are left out, and the command names them.`,
+The command refuses a cluster with virtual etcds, which no Redis can store. It also
+needs to write to LOCATION, so that "flotilla freeze --undo" knows of its end.`,
 		Example: `  flotilla export /mnt/backups redis://10.0.0.9:6379`,
 		Args:    cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
@@ -50,7 +52,7 @@ Virtual etcds are left out, and the command names them.`,
 				return err
 			}
 			defer remove()
-			e := &exporter.Export{Repository: repo, Redis: target, Dir: dir, Logf: linePrinter(c.OutOrStdout()),
+			e := &exporter.Export{Repository: repo, Redis: target, Dir: dir, AcceptLoss: acceptLoss, Logf: linePrinter(c.OutOrStdout()),
 				BeginStage: stagePrinter(c.ErrOrStderr())}
 			keys, err := e.Run(ctx)
 			if errors.Is(err, context.Canceled) && ctx.Err() != nil {
@@ -64,5 +66,6 @@ Virtual etcds are left out, and the command names them.`,
 	}
 	f.addFlags(command)
 	redis.AddFlags(command)
+	command.Flags().BoolVar(&acceptLoss, "accept-loss", false, "leave virtual etcds out, and do without write access to LOCATION")
 	return command
 }
