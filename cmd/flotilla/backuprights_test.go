@@ -156,3 +156,25 @@ func TestARecordWithoutUsersHidesOlderOnes(t *testing.T) {
 		s.recent.expect("backup restore --backup "+r.Name+" "+s.location, exitOK, "which stores none")
 	})
 }
+
+// Without the status, a backup may lack lost shards, and a cluster may be empty or frozen.
+func TestABackupThatCannotSeeTheStatusReplacesNothing(t *testing.T) {
+	withSuccession(t, false /* isEncrypted */, func(s *succession) {
+		const setBlindUser = "user set backup on %R~* +flotilla|backup +acl|list"
+		s.old.mustRun(setBlindUser)
+		job := s.as(s.old, "backup")
+		job.mustRun("backup create " + s.location)
+		time.Sleep(time.Minute)
+		job.mustRun("backup create " + s.location)
+		time.Sleep(time.Minute)
+		expectAll(s.t, job.expect("backup create --keep 1s "+s.location, exitFailed, "--keep deletes nothing"), "+flotilla|status")
+		if records, err := backup.LoadRecords(s.t.Context(), s.repository()); len(records) != 3 {
+			s.t.Errorf("got %d backups and error %v, want 3", len(records), err)
+		}
+		expectAll(s.t, job.runArchive(s.location), "--keep deletes nothing")
+
+		s.recent.mustRun(setBlindUser)
+		s.as(s.recent, "backup").expect("backup create --take-over "+s.location, exitFailed, "nothing was changed: cannot check")
+		s.as(s.recent, "backup").mustRun("backup create --take-over --accept-loss " + s.location)
+	})
+}

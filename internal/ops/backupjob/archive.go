@@ -139,7 +139,7 @@ func (a *Archiver) afterSave(ctx context.Context, r *backup.Record) error {
 	}
 	a.lacksUsers = r.Users.Unknown
 	a.groupCount = len(r.Groups)
-	a.compactor.mustKeepAll.Store(a.lostShards.hasBrokenValues)
+	a.compactor.mustKeepAll.Store(a.lostShards.mustKeepAll())
 	a.compactor.addRecord(ctx, r)
 	return nil
 }
@@ -147,7 +147,7 @@ func (a *Archiver) afterSave(ctx context.Context, r *backup.Record) error {
 // freeSpace deletes outdated backups when the location is full. It deletes the records first, because taking the
 // lock needs a little space.
 func (a *Archiver) freeSpace(ctx context.Context) {
-	if a.Retention == 0 || a.lostShards.hasBrokenValues {
+	if a.Retention == 0 || a.lostShards.mustKeepAll() {
 		return
 	}
 	_, err := deleteOutdated(ctx, a.Repository, a.Retention)

@@ -39,6 +39,8 @@ type Creation struct {
 	unlock func()
 	// mustKeepAll is true if the cluster reports values that lack a page.
 	mustKeepAll bool
+	// statusErr says why the status of the cluster is unknown, if it is.
+	statusErr error
 	// hasMadeRoom is true if outdated backups were deleted before the copy, because the location was full.
 	hasMadeRoom bool
 }
@@ -58,7 +60,6 @@ func (b *Creation) Run(ctx context.Context) error {
 		return err
 	}
 	defer func() { b.unlock() }()
-	WarnOfRisks(ctx, b.Stderr, b.Repository)
 	b.Options.Sizes = groupSizes(ctx, b.Cluster)
 	r, err := b.copy(ctx)
 	if repository.IsFull(err) && b.mayPrune() {
@@ -74,6 +75,13 @@ func (b *Creation) Run(ctx context.Context) error {
 		fmt.Fprintln(b.Stderr, "flotilla: warning:", usersUnknownText)
 	}
 	err = errors.Join(err, announceBackup(ctx, b.Out, b.nodes, r))
+	// These failures come after the backup, because having it is still better than having none.
+	for _, risk := range b.Repository.Risks(ctx) {
+		err = errors.Join(err, fmt.Errorf("backup %s is saved, but %s", r.Name, risk))
+	}
+	if b.Retention > 0 && b.statusErr != nil {
+		err = errors.Join(err, fmt.Errorf("backup %s is saved, but %s: %w", r.Name, retentionUncheckedText, b.statusErr))
+	}
 	if names := r.BrokenKeys(); len(names) > 0 {
 		// Keep the earlier backups, because they may have the only whole copies of these values.
 		PrintBrokenKeys(b.Stderr, names)
@@ -89,7 +97,7 @@ func (b *Creation) Run(ctx context.Context) error {
 const usersUnknownText = "the users are not saved, so no restore or take-over can install them: give your user the right +acl|list"
 
 // mayPrune reports whether outdated backups may be deleted.
-func (b *Creation) mayPrune() bool { return b.Retention > 0 && !b.mustKeepAll }
+func (b *Creation) mayPrune() bool { return b.Retention > 0 && !b.mustKeepAll && b.statusErr == nil }
 
 // brokenError describes a saved backup with values that lack a page.
 func (b *Creation) brokenError(name string, count int) error {

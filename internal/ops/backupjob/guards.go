@@ -18,9 +18,11 @@ import (
 // check refuses a backup that would do harm, before the location is locked or changes its owner.
 func (b *Creation) check(ctx context.Context) error {
 	s, err := b.Cluster.Status(ctx, false /* shards */)
-	if err != nil && b.Options.TakeOver && !admin.IsDenied(err) {
-		return err
+	takesOver := b.Options.TakeOver && !backup.IsOwner(ctx, b.nodes, b.Repository)
+	if isExcused := b.Options.AcceptLoss && admin.IsDenied(err); err != nil && takesOver && !isExcused {
+		return fmt.Errorf("nothing was changed: cannot check whether this cluster may replace the owner of %s: %w", b.Repository, err)
 	}
+	b.statusErr = err
 	// The backup itself does not need the status, and the user may lack the right to see it. In that case s is nil.
 	if err := refuseLostShards(s); err != nil {
 		return err
@@ -33,7 +35,7 @@ func (b *Creation) check(ctx context.Context) error {
 		fmt.Fprintln(b.Stderr, retentionSuspendedText)
 	}
 	warnOfNewLocation(ctx, b.Stderr, b.Repository, s)
-	if b.Options.TakeOver && !backup.IsOwner(ctx, b.nodes, b.Repository) {
+	if takesOver {
 		return b.checkTakeOver(ctx, s)
 	}
 	return nil
@@ -58,6 +60,9 @@ func refuseLostShards(s *flotillav1.ClusterStatus) error {
 	return nil
 }
 
+// retentionUncheckedText explains why nothing is deleted without the status.
+const retentionUncheckedText = "--keep deletes nothing, because it is unknown whether shards are lost"
+
 // lostShardsLine returns the first line of the status that reports lost shards, or "".
 func lostShardsLine(s *flotillav1.ClusterStatus) string {
 	return waits.First(waits.OfCluster(s), flotillav1.Wait_LOST_SHARDS).GetText()
@@ -77,7 +82,12 @@ type lostShardsWatch struct {
 	checkedAt time.Time
 	// hasBrokenValues is true if the same status has reported values that lack a page.
 	hasBrokenValues bool
+	// isBlind is true if the user may not see the status.
+	isBlind bool
 }
+
+// mustKeepAll reports whether outdated backups may have the only copies of some keys.
+func (w *lostShardsWatch) mustKeepAll() bool { return w.hasBrokenValues || w.isBlind }
 
 // check requests the status. If that fails, it keeps the previous result.
 func (w *lostShardsWatch) check(ctx context.Context) {
@@ -85,9 +95,14 @@ func (w *lostShardsWatch) check(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, lostShardsTimeout)
 	defer cancel()
 	s, err := w.cluster.Status(ctx, false /* shards */)
+	if admin.IsDenied(err) && !w.isBlind {
+		w.isBlind = true
+		fmt.Fprintf(w.out, "The archive continues, but %s: %v\n", retentionUncheckedText, err)
+	}
 	if err != nil {
 		return
 	}
+	w.isBlind = false
 	line := lostShardsLine(s)
 	switch {
 	case line != "" && !w.areLost:
