@@ -28,5 +28,29 @@ func successionMutants() []*mutant {
 			changes: in("internal/ops/standby/finish.go", "f.users.install(ctx, f.Repository, f.Logf)", "error(nil)"),
 			killers: by(commands, "TestAFollowerKeepsTheUsersOfALostArchive"),
 		},
+		{
+			name:    "restore-omits-the-archive",
+			breaks:  "a restore goes to the newest time that the archive covers",
+			changes: in("cmd/flotilla/internal/backupcmd/restorepoint.go", "if last.Cut == lastBackup.Cut {", "if last.Cut >= lastBackup.Cut {"),
+			killers: by(commands, "TestARestoreIncludesTheArchive"),
+		},
+		{
+			name:    "restore-resumes-at-another-time",
+			breaks:  "an interrupted restore resumes at the time that it chose first",
+			changes: in("cmd/flotilla/internal/backupcmd/restorepoint.go", "m.interrupted = closure.GetName()", ""),
+			killers: by(commands, "TestAnInterruptedRestoreKeepsItsTime"),
+		},
+		{
+			name:    "restore-opens-without-its-users",
+			breaks:  "a restored cluster stays closed if its users cannot be installed",
+			changes: in("cmd/flotilla/internal/backupcmd/backupusers.go", "err != nil && !u.transfer.AcceptsExposure", "err != nil && false"),
+			killers: by(commands, "TestARestoreStaysClosedIfItCannotInstallTheUsers"),
+		},
+		{
+			name:    "standby-opens-unprotected",
+			breaks:  "a follower opens no standby that lacks the rights of its primary",
+			changes: in("internal/ops/standby/users.go", "err != nil && !h.isSettled() {", "err != nil && false {"),
+			killers: by(commands, "TestAFollowerAddsNoUserFromAPlainArchive"),
+		},
 	}
 }
