@@ -248,6 +248,20 @@ func TestANamesakeIsAnObstacle(t *testing.T) {
 	})
 }
 
+// The same, in a cluster without a name. Its only seed is the wiped node itself, or is down.
+func TestAClusterThatCallsALonelyNodeIsAnObstacle(t *testing.T) {
+	for _, seed := range []int{1, 9} {
+		inStrictWorld(t, func(t *testing.T, w strictWorld) {
+			wiped := w.start(1, Meta{}, seed)
+			w.start(2, Meta{ClusterID: "red", Node: 2}, 1)
+			time.Sleep(time.Minute)
+			if got := wiped.Choice().Obstacle; !strings.Contains(got, "at 10.0.0.2:7001 has contacted this node") {
+				t.Errorf("with the seed %d, the obstacle is %q, want the cluster", seed, got)
+			}
+		})
+	}
+}
+
 // A member that has just joined a cluster stays visible until the seeds have been looked at again. Otherwise an init
 // would neither ask it nor know of its cluster.
 func TestAMemberStaysVisibleUntilTheNextSurvey(t *testing.T) {
@@ -276,7 +290,7 @@ func TestANameWithoutSeeds(t *testing.T) {
 			if got := strings.Trim(clustersKnownTo(named), "- "); got != want {
 				t.Errorf("contacted by a cluster with the name %q, the node knows members of %q, want %q", name, got, want)
 			}
-			if strings.Contains(clustersKnownTo(bare), "red") || !strings.Contains(bare.Choice().Obstacle, "has no --join") {
+			if strings.Contains(clustersKnownTo(bare), "red") || !strings.Contains(bare.Choice().Obstacle, "has contacted this node") {
 				t.Errorf("a node without settings knows members of %q and has the choice %+v, want it to wait", clustersKnownTo(bare), bare.Choice())
 			}
 		})

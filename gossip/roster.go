@@ -205,17 +205,17 @@ func (r *roster) currentChoice(now time.Time) Choice {
 		return choice
 	}
 	namesake := slices.IndexFunc(ignored, func(l Lead) bool { return r.isNamesake(l.Meta) })
-	hasLead, hasSettings := len(choice.Leads) > 0, r.hasSeeds || r.own.ClusterName != ""
+	hasLead, hasName := len(choice.Leads) > 0, r.own.ClusterName != ""
 	// In the first two cases this is probably a member that has lost its disk, so init must not create a second cluster.
 	switch {
 	case !hasLead && namesake >= 0:
 		choice.Obstacle = fmt.Sprintf("%s has contacted this node, but --join does not lead there: add that address, and restart this node", ignored[namesake])
-	case !hasLead && !hasSettings:
-		choice.Obstacle = fmt.Sprintf("%s has contacted this node, which has no --join: restart it with that address in --join, "+
-			"or, for a separate cluster, with a new --cluster-name", ignored[0])
+	case !hasLead && !hasName && len(r.sightings) == 0:
+		choice.Obstacle = fmt.Sprintf("%s has contacted this node, and no --join address leads to another node: "+
+			"restart it with that address in --join, or, for a separate cluster, with a new --cluster-name", ignored[0])
 	case r.hasSeeds:
 		choice.Ignored = fmt.Sprintf("this node was contacted by %s, but does not join, because --join does not lead there", listLeads(ignored))
-	case hasSettings:
+	case hasName:
 		choice.Ignored = fmt.Sprintf("this node was contacted by %s, but does not join, because --cluster-name is %q", listLeads(ignored), r.own.ClusterName)
 	}
 	return choice
