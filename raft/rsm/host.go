@@ -86,9 +86,12 @@ func (h *Host) open() error {
 	if err := h.listen(); err != nil {
 		return err
 	}
+	anchor := datadir.NewAnchor(h.options.Dir, h.lifetime.fail)
+	h.options.fs = anchor.FS(h.options.fs)
 	if err := h.openRaft(creds); err != nil {
 		return err
 	}
+	anchor.SetOwner(h.stores.randomID)
 	if err := h.ledger.open(h.options.fs, h.options.Dir, &h.stores.identity); err != nil {
 		return err
 	}
@@ -116,6 +119,7 @@ func (h *Host) open() error {
 	h.lifetime.spawn(h.checkFiles)
 	h.lifetime.spawn(h.compareReplicas)
 	h.lifetime.spawn(h.upkeep)
+	h.lifetime.spawn(func() { anchor.Watch(h.lifetime.ctx) })
 	return nil
 }
 

@@ -2,11 +2,14 @@ package rsm
 
 import (
 	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
@@ -31,6 +34,31 @@ func TestANewDirWithATakenNameIsRefused(t *testing.T) {
 			t.Errorf("with %s, Open returns %v and leaves %v", path, err, entries)
 		}
 	}
+}
+
+// A link that changes its target stands for a volume that is mounted over the directory of a running host.
+func TestAHostLeavesALateVolumeAlone(t *testing.T) {
+	volume, below, dir := t.TempDir(), t.TempDir(), filepath.Join(t.TempDir(), "dir")
+	mount := func(target string) {
+		if err := errors.Join(os.Symlink(target, dir+".new"), os.Rename(dir+".new", dir)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	openAt := func(target string) *Host {
+		mount(target)
+		host, err := Open(Options{Self: 1, Dir: dir, Addr: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return host
+	}
+	if err := openAt(volume).Close(); err != nil {
+		t.Fatal(err)
+	}
+	host := openAt(below)
+	defer host.Close()
+	mount(volume)
+	wait.For(t, "the host stops", func() bool { return errors.Is(host.Err(), datadir.ErrExchanged) })
 }
 
 // Programs may also open a store by itself.

@@ -85,7 +85,6 @@ var otherTextMatches = map[string][]string{
 		"raft/rsm/survey.go:checkMembersKnowControl",
 		"resp/admission.go:admit",
 		"resp/config.go:runConfigSet",
-
 		"resp/reader.go:run",
 		"shardctrler/internal/planner/explain_check.go:checkDecision",
 		"shardkv/internal/machine/exactly_once.go:openSession",
