@@ -1,10 +1,13 @@
 package node
 
 import (
+	"context"
 	"net"
 
+	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/node/internal/guard"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -13,10 +16,25 @@ import (
 func (n *Node) newGuard() *guard.Guard {
 	g := guard.New(guard.Options{Users: n.users, HasTLS: n.security.Files != nil, Name: n.options.Name, Self: n.view.Self,
 		MovedAddresses: n.gossipedAddresses, Cluster: n.ctrl,
+		HasConfigQuorum: func() bool { return n.view.HasQuorum(raft.ConfigGroup) },
 		RedisPasswords:  access.HashNodePasswords(n.options.RespPassword, n.options.RespPasswordTyped),
 		HasPagePassword: n.options.HTTPPassword != ""})
 	g.LoadClients(n.options.DataDir, n.logger)
 	return g
+}
+
+// watchTLSFiles follows the node's TLS files until ctx ends.
+func (n *Node) watchTLSFiles(ctx context.Context) {
+	n.security.Files.Watch(ctx, tlsfiles.Cluster{IsNode: n.servers.guard.IsNodeCertificate, Register: n.registerCertificates})
+}
+
+// registerCertificates makes the other nodes accept this node's certificates with the given common names.
+func (n *Node) registerCertificates(ctx context.Context, names []string) error {
+	revision, err := n.ctrl.RegisterCertificates(ctx, names)
+	if revision != 0 {
+		n.servers.guard.AwaitConfirmations(ctx, revision)
+	}
+	return err
 }
 
 // delayedListener accepts no connections until a starting node has fetched the latest users.

@@ -323,6 +323,8 @@ func TestOrdersNameTheirUser(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		// The user admin has run init, which has created that user.
+		want["cluster"], want["user admin"] = "admin", "admin"
 		got, operatorEvents := make(map[string]string), 0
 		for _, e := range events.Events {
 			if e.User == "operator" {
@@ -343,6 +345,7 @@ func TestTheRecordOfClients(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
 		s.createCluster(2 /* nodes */, 1 /* replicas */, 1 /* groups */)
+		s.change(enforce(false))
 		n := s.nodes[1]
 		for _, name := range []string{"app", "no-user"} {
 			if _, err := s.client(n, name).Put(t.Context(), "app:1", nil); err != nil {

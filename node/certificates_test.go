@@ -1,16 +1,24 @@
 package node
 
 import (
+	"crypto/tls"
 	"crypto/x509"
+	"errors"
+	"fmt"
 	"io"
+	"net/http"
 	"strings"
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/status"
 
 	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 func TestACertificateCannotEscapeToAUserWithoutAPassword(t *testing.T) {
@@ -95,5 +103,154 @@ func TestMetricsNameUsersOnlyToVisitorsOfThePage(t *testing.T) {
 				}
 			}
 		}
+	})
+}
+
+// serverCertOf returns a certificate that is valid for a server at the host, and has the given common name.
+func (s *securedCluster) serverCertOf(name, host string) tlstest.Pair {
+	return s.ca.NodeWith(s, func(c *x509.Certificate) { c.Subject.CommonName = name }, host)
+}
+
+// expectWrite checks whether a certificate may write a key that the user app may not.
+func (s *securedCluster) expectWrite(who string, pair tlstest.Pair, want error) {
+	s.Helper()
+	if _, err := s.cl.ClientWithTLS(s.withCerts(pair)).Put(s.Context(), "other", nil); !errors.Is(err, want) {
+		s.Errorf("%s writes with the error %v, want %v", who, err, want)
+	}
+}
+
+func TestANewClusterWithTLSEnforcesRights(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		s.nodes = cl.createCluster(3)
+		n := s.nodes[0]
+		s.expectWrite("the caller of init", s.ca.User(t, "admin"), nil)
+		s.expect(s.redis(n.Addresses().RESP, s.certOf("admin")), "SET k v", "OK")
+
+		const advice = `flotilla user set "stranger"`
+		if _, err := s.client(n, "stranger").Put(t.Context(), "k", nil); !errors.Is(err, client.ErrDenied) || !strings.Contains(err.Error(), advice) {
+			t.Errorf("a certificate without a user writes with the error %v", err)
+		}
+		if got := s.redis(n.Addresses().RESP, s.certOf("stranger")).do("SET k v"); !strings.HasPrefix(got, "NOAUTH") || !strings.Contains(got, advice) {
+			t.Errorf("a certificate without a user gets the reply %s", got)
+		}
+		if got := s.browse(n, s.withCerts(), "GET /", "").StatusCode; got != http.StatusUnauthorized {
+			t.Errorf("the page has the status %d without a login", got)
+		}
+
+		s.change(deleteUser("admin"))
+		s.expectWrite("a deleted user", s.ca.User(t, "admin"), client.ErrDenied)
+		// The certificate of a node is the way back in.
+		asNode := s.withCerts(s.ca.Node(t, hostOf(n)))
+		s.expect(s.redis(n.Addresses().RESP, asNode), "SET k v", "OK")
+		succeed(v1.NewAccessClient(s.dial(n, asNode)).ChangeAccess(t.Context(), confirmed(setUser("admin", "on ~* &* +@all"))))(t)
+		s.expectWrite("a user that was created again", s.ca.User(t, "admin"), nil)
+	})
+}
+
+func confirmed(r *v1.ChangeAccessRequest) *v1.ChangeAccessRequest {
+	r.Confirm = true
+	return r
+}
+
+func deleteUser(name string) *v1.ChangeAccessRequest {
+	return &v1.ChangeAccessRequest{Change: &v1.ChangeAccessRequest_DeleteUsers{DeleteUsers: &v1.DeleteUsers{Names: [][]byte{[]byte(name)}}}}
+}
+
+// The chart runs init with the certificate of the nodes.
+func TestInitMakesNoUserForANode(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		first := s.add()
+		request := &v1.InitRequest{Shards: 4, Replicas: 1, Groups: 1}
+		for _, name := range []string{"node", "two words", "default"} {
+			if _, err := v1.NewClusterClient(s.dial(first, s.certOf(name))).Init(t.Context(), request); status.Code(err) != codes.InvalidArgument {
+				t.Errorf("init with the client certificate %q: %v", name, err)
+			}
+		}
+		asNode := s.dial(first, s.withCerts(s.ca.Node(t, hostOf(first))))
+		succeed(v1.NewClusterClient(asNode).Init(t.Context(), request))(t)
+		second := s.add()
+		wait.For(t, "a second node joins", func() bool { return second.id() != 0 })
+		if users := succeed(v1.NewAccessClient(asNode).GetUsers(t.Context(), new(v1.GetUsersRequest)))(t); !users.Enforced || len(users.Users) != 1 {
+			t.Errorf("the users are %v, want only default, and enforced rights", users)
+		}
+	})
+}
+
+func TestAUsersCertificateIsNeverANodes(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		s.createCluster(1 /* nodes */, 1 /* replicas */, 1 /* groups */)
+		n := s.nodes[0]
+		ofApp := s.serverCertOf("app", hostOf(n))
+		s.expectWrite("a user with the host of a node", ofApp, client.ErrDenied)
+		s.expectWrite("a server with the host of a node", s.serverCertOf("web", hostOf(n)), client.ErrDenied)
+		if _, err := n.ctrl.ChangeAccess(t.Context(), setUser("node", "on")); status.Code(err) != codes.FailedPrecondition {
+			t.Errorf("a user takes the name of a node: %v", err)
+		}
+
+		s.change(deleteUser("app"))
+		s.expectWrite("a deleted user with the host of a node", ofApp, client.ErrDenied)
+		cl.adjust = func(i int, o *Options) {
+			o.TLS = tlsFiles(t, s.ca, cl.Nodes[i].Host)
+			tlstest.Files(o.TLS).Write(t, s.serverCertOf([]string{1: "app", 2: "viewer", 3: "n4"}[i], cl.Nodes[i].Host), s.ca)
+		}
+		for range 2 {
+			refused := s.add()
+			wait.For(t, "the node says why it is refused", func() bool {
+				return strings.Contains(strings.Join(refused.ctrl.WaitingFor(), ""), "is or was the name of a user")
+			})
+		}
+		s.add()
+		wait.For(t, "a node with a new name joins", func() bool { return n.users.Table().IsNodeName("n4") })
+	})
+}
+
+func TestNodesChangeTheNamesOfTheirCertificates(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		s.createCluster(3 /* nodes */, 3 /* replicas */, 1 /* groups */)
+		renew := func(n testNode, name string) (isInUse bool) {
+			tlstest.Files(n.options.TLS).Write(t, s.serverCertOf(name, hostOf(n)), s.ca)
+			time.Sleep(11 * time.Second)
+			conn := succeed(cl.DialTLS(t.Context(), n.Addresses().RESP, s.certOf("admin")))(t)
+			defer conn.Close()
+			return conn.(*tls.Conn).ConnectionState().PeerCertificates[0].Subject.CommonName == name
+		}
+		expectAllServe := func() {
+			t.Helper()
+			for _, n := range s.nodes {
+				s.expect(s.redis(n.Addresses().RESP, s.certOf("admin")), "SET k v", "OK")
+			}
+			cl.Settle()
+		}
+		if renew(s.nodes[0], "app") || !strings.Contains(strings.Join(s.nodes[0].security.Problems(), ""), "name of a user") {
+			t.Errorf("a node does not refuse a certificate with the name of a user: %q", s.nodes[0].security.Problems())
+		}
+		// These are more names than a node keeps.
+		for round := range 6 {
+			for i, n := range s.nodes {
+				if name := fmt.Sprint("n", i, "-", round); !renew(n, name) {
+					t.Fatalf("the certificate %s is not in use: %q", name, n.security.Problems())
+				}
+			}
+			expectAllServe()
+		}
+
+		// No majority is left with which the nodes could register their names.
+		for i := range s.nodes {
+			cl.Kill(i)
+		}
+		cl.adjust = func(i int, o *Options) {
+			o.TLS = tlsFiles(t, s.ca, cl.Nodes[i].Host)
+			tlstest.Files(o.TLS).Write(t, s.serverCertOf(fmt.Sprint("restarted-", i), cl.Nodes[i].Host), s.ca)
+		}
+		for i := range s.nodes {
+			s.restart(i)
+		}
+		cl.Settle()
+		expectAllServe()
+		s.expectWrite("the previous certificate of a node", s.serverCertOf("n0-5", hostOf(s.nodes[0])), client.ErrDenied)
 	})
 }

@@ -64,6 +64,9 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		},
 		ClusterName: n.options.ClusterName,
 
+		CertificateNames:   n.security.Names,
+		ClientsWithoutUser: func() []*flotillav1.SeenClient { return n.servers.guard.ClientsWithoutUser() },
+
 		Dial:  n.connector.Calls.Get,
 		Alive: func(id raft.NodeID) bool { return n.transport.Alive(id) || n.connector.Relay.HasRelayedConn(id) },
 		Heard: func(id raft.NodeID) bool {

@@ -335,7 +335,7 @@ func TestRedisPortsWithCertificates(t *testing.T) {
 			for _, addr := range addrs {
 				for kind, config := range s.configsByKind(n) {
 					want, isUser := redisRights[kind]
-					if !isUser && enforced {
+					if !isUser && enforced && kind != "node" && kind != "server" {
 						want = redisRights["off"]
 					} else if !isUser {
 						want = redisRights["admin"]

@@ -191,7 +191,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	})
 	n.life.running.Go(func() { n.serveFinder(ctx, hasRestarted) })
 	if n.security.Files != nil {
-		n.life.running.Go(func() { n.security.Files.Watch(ctx, s.guard.IsNodeCertificate) })
+		n.life.run(n.watchTLSFiles)
 		n.life.running.Go(func() {
 			n.security.WatchTrust(ctx, security.Peers{Map: n.view.Map, Alive: n.transport.Alive, DialOptions: n.dialOptions}, n.logger)
 		})

@@ -337,7 +337,7 @@ func (j *job) admit() (fault string) {
 		c.reviewIfChanged()
 	}
 	if !c.authenticated() {
-		return "NOAUTH Authentication required."
+		return c.loginRequired()
 	}
 	if c.needsDefaultReport && c.server.options.Access != nil {
 		c.needsDefaultReport = false

@@ -26,6 +26,9 @@ func (c *conn) accepts(t *access.Table, u *access.User, creds credentials) bool 
 		return true
 	case u.NoPass && !c.server.passwords.AreRequiredFor(u) && c.isConfinedByCertificate(t, u):
 		return false
+	case u.NoPass && u.Name == access.Default && t.NamesNode(c.certificate()):
+		// A node's certificate can have no user, and enforcing rights takes nothing from it.
+		return true
 	}
 	return c.server.passwords.Accepts(t, u, creds.password)
 }
@@ -90,6 +93,16 @@ func (c *conn) logInImplicitly() {
 	if !c.logIn(c.implicitLogin(c.server.users.Table())) {
 		c.leaveSeat()
 	}
+}
+
+// loginRequired returns the error for a command before a login.
+func (c *conn) loginRequired() string {
+	const text = "NOAUTH Authentication required."
+	t, certificate := c.server.users.Table(), c.certificate()
+	if certificate == nil || !t.Enforced || t.UserOfCertificate(certificate) != nil || t.NamesNode(certificate) {
+		return text
+	}
+	return text + " The certificate's " + access.UnknownCertificateText(certificate.Subject.CommonName)
 }
 
 func (c *conn) authenticated() bool { return c.mailbox.login.user.Load() != nil }

@@ -152,6 +152,13 @@ func toStrings(all [][]byte) []string {
 	return out
 }
 
+func toBytes(all []string) (out [][]byte) {
+	for _, text := range all {
+		out = append(out, []byte(text))
+	}
+	return out
+}
+
 var storedPassword = regexp.MustCompile(`(?m)^#.*$`)
 
 // redactRules formats stored rules for an event. It hides the password hashes, because events can be read by

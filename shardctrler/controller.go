@@ -93,6 +93,10 @@ type Options struct {
 	// Users is the node's table of users, which the controller updates from each new map. If it is nil, the controller
 	// creates a table itself.
 	Users *access.Users
+	// CertificateNames returns the common names of the node's certificates, and none without TLS. It may be nil.
+	CertificateNames func() []string
+	// ClientsWithoutUser returns the node's recent clients that feature level 9 may refuse. It may be nil.
+	ClientsWithoutUser func() []*flotillav1.SeenClient
 	// Logger may be nil, which discards the log messages.
 	Logger *slog.Logger
 	// Levels are the feature levels of this node. If it is nil, the controller uses the levels of this build and does
@@ -186,6 +190,9 @@ func New(options Options) *Controller {
 	if options.Joining == nil {
 		options.Joining = func() (obstacle, ignored string) { return "", "" }
 	}
+	if options.CertificateNames == nil {
+		options.CertificateNames = func() []string { return nil }
+	}
 	c := &Controller{options: options, logger: options.Logger, identitySem: make(chan struct{}, 1), upgradeSem: make(chan struct{}, 1),
 		proposalSem: make(chan struct{}, proposalsMax), leaderHints: make(map[raft.GroupID]raft.NodeID)}
 	c.started = time.Now()
@@ -218,7 +225,7 @@ func (c *Controller) Attach(id Identity, host Host) {
 
 // Start starts the background work: registering the node, following the map, and reconciling.
 func (c *Controller) Start() {
-	loops := []func(context.Context){c.register, c.reclaimName, c.maps.run, c.saveMaps, c.confirmReplica, c.followUsers, c.reconcile, c.compareInBackground}
+	loops := []func(context.Context){c.register, c.reclaimName, c.keepCertificatesRegistered, c.maps.run, c.saveMaps, c.confirmReplica, c.followUsers, c.reconcile, c.compareInBackground}
 	for _, run := range loops {
 		c.running.Go(func() { run(c.ctx) })
 	}

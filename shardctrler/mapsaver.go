@@ -79,10 +79,10 @@ func isUrgent(old, m *shardmap.Map, self raft.NodeID) bool {
 	if m.Holds.Pause.IsOn() && !reflect.DeepEqual(old.Holds, m.Holds) {
 		return true
 	}
-	return old.ClusterID != m.ClusterID || old.Access.Revision != m.Access.Revision || old.Level != m.Level || old.ClusterName != m.ClusterName ||
+	return old.ClusterID != m.ClusterID || old.Level != m.Level || old.ClusterName != m.ClusterName ||
 		old.RightsTimeout != m.RightsTimeout || old.MasterName != m.MasterName || old.VerifyEvery != m.VerifyEvery ||
 		old.KeyspaceEvents != m.KeyspaceEvents ||
-		old.Access.Enforced != m.Access.Enforced || !slices.Equal(old.Access.Users, m.Access.Users) ||
+		!old.Access.Equal(&m.Access) ||
 		!slices.EqualFunc(old.Nodes, m.Nodes, sameNode) ||
 		!slices.EqualFunc(neededGroups(old, self), neededGroups(m, self), sameMembers)
 }

@@ -191,7 +191,7 @@ func (c *Controller) registerOnce(ctx context.Context, addr string) error {
 		return ctx.Err()
 	}
 	id := c.identity()
-	request := registrationToWire(id, c.options.Registration, c.options.Levels.Range())
+	request := c.registerRequest(id, c.options.CertificateNames())
 	if id.Node != 0 {
 		answer, err := c.Register(ctx, request)
 		if err != nil {
@@ -216,6 +216,13 @@ func (c *Controller) registerOnce(ctx context.Context, addr string) error {
 	return c.storeRegistration(ctx, id, answer)
 }
 
+// registerRequest returns this node's registration.
+func (c *Controller) registerRequest(id Identity, certificateNames []string) *flotillav1.RegisterRequest {
+	request := registrationToWire(id, c.options.Registration, c.options.Levels.Range())
+	request.CertificateNames = toBytes(certificateNames)
+	return request
+}
+
 // dialPeer connects to a node that gossip knows. Only a node of the cluster that was announced for the address accepts
 // the calls, because another one may have taken the address over since.
 func (c *Controller) dialPeer(addr string) (grpc.ClientConnInterface, error) {
@@ -231,7 +238,7 @@ func (c *Controller) dialPeer(addr string) (grpc.ClientConnInterface, error) {
 // RegisterAgain registers this node again and reports whether the config group knows it. An error means that the
 // config group did not respond.
 func (c *Controller) RegisterAgain(ctx context.Context) (known bool, err error) {
-	_, err = c.Register(ctx, registrationToWire(c.identity(), c.options.Registration, c.options.Levels.Range()))
+	_, err = c.Register(ctx, c.registerRequest(c.identity(), c.options.CertificateNames()))
 	if err != nil && isRefusal(err) {
 		return false, nil
 	}
@@ -245,7 +252,7 @@ func saysRemoved(err error) bool {
 
 // IsRemoved asks the config group whether an operator has removed this node.
 func (c *Controller) IsRemoved(ctx context.Context) (bool, error) {
-	_, err := c.Register(ctx, registrationToWire(c.identity(), c.options.Registration, c.options.Levels.Range()))
+	_, err := c.Register(ctx, c.registerRequest(c.identity(), c.options.CertificateNames()))
 	if err == nil || isRefusal(err) {
 		return saysRemoved(err), nil
 	}

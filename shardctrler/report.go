@@ -114,7 +114,8 @@ func (c *Controller) addLevel(g *flotillav1.GroupStatus) {
 }
 
 func (c *Controller) ownLevels() *flotillav1.PrepareLevelResponse {
-	return &flotillav1.PrepareLevelResponse{Highest: c.options.Levels.Highest(), Prepared: c.options.Levels.Prepared(), Version: c.options.Registration.Version}
+	return &flotillav1.PrepareLevelResponse{Highest: c.options.Levels.Highest(), Prepared: c.options.Levels.Prepared(), Version: c.options.Registration.Version,
+		CertificateNames: toBytes(c.options.CertificateNames())}
 }
 
 // absences returns the nodes that are down, if this node's replica of the config group is up to date.

@@ -16,6 +16,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/clustername"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -53,6 +54,11 @@ func (c *Controller) createCluster(ctx context.Context, r *flotillav1.InitReques
 	if err != nil {
 		return nil, err
 	}
+	protection, rightsWarning, err := firstProtection(c.options.CertificateNames(), access.CertificateOf(access.CallerOf(ctx)))
+	if err != nil {
+		return nil, err
+	}
+	command.Protection = protection
 	_, ignored := c.options.Joining()
 	select {
 	case c.identitySem <- struct{}{}:
@@ -86,6 +92,9 @@ func (c *Controller) createCluster(ctx context.Context, r *flotillav1.InitReques
 	}
 	if name != command.ClusterName {
 		lasting = append(lasting, "the cluster has no name, because a node has an earlier release")
+	}
+	if rightsWarning != "" && command.Level >= protocol.Level9 {
+		lasting = append(lasting, rightsWarning)
 	}
 	if ignored != "" {
 		lasting = append(lasting, ignored+": this is a separate cluster")
@@ -173,7 +182,7 @@ func (c *Controller) Register(ctx context.Context, r *flotillav1.RegisterRequest
 		return nil, toStatus(err)
 	}
 	local := func(ctx context.Context) (*flotillav1.RegisterResponse, error) {
-		return c.registerHere(ctx, command, protocol.ReportedRange(r.Protocol, r.OldestProtocol).Current, r.ClusterName)
+		return c.registerHere(ctx, command, r)
 	}
 	// The response has the map.
 	return forwardOrderWithoutWait(ctx, c, flotillav1.ClusterClient.Register, r, local)
@@ -193,9 +202,8 @@ func (c *Controller) checkProtocol(r *flotillav1.RegisterRequest) error {
 }
 
 // registerHere registers a node at the leader. A registration that changes nothing
-// needs no log entry. The argument highest is the highest feature level that the node supports, and clusterName is
-// the name that it expects.
-func (c *Controller) registerHere(ctx context.Context, command topology.Register, highest uint32, clusterName string) (*flotillav1.RegisterResponse, error) {
+// needs no log entry.
+func (c *Controller) registerHere(ctx context.Context, command topology.Register, r *flotillav1.RegisterRequest) (*flotillav1.RegisterResponse, error) {
 	lead, leads := c.currentLeadership()
 	if !leads {
 		return nil, errElsewhere
@@ -206,26 +214,30 @@ func (c *Controller) registerHere(ctx context.Context, command topology.Register
 		return nil, errElsewhere
 	}
 	if s.Has(protocol.Level2) {
-		command.Highest = highest
+		command.Highest = protocol.ReportedRange(r.Protocol, r.OldestProtocol).Current
 	}
+	names := toStrings(r.CertificateNames)
 	now := time.Now()
 	changes, refusal := topology.TryRegister(s, command, now.UnixMilli())
 	if n, known, err := s.CheckRegister(command); err == nil && known {
 		// Commit the change as an order, which takes effect at most once. A delayed duplicate could otherwise restore
 		// the addresses of an earlier start.
 		if changes {
-			if _, s, err = c.decideOrder(ctx, plainOrder(subjectOf(subjectNodes, "node", n.ID), command)); err != nil {
+			if _, _, err = c.decideOrder(ctx, plainOrder(subjectOf(subjectNodes, "node", n.ID), command)); err != nil {
 				return nil, err
 			}
 		}
-		return registerResponse(s, n.ID), nil
+		return c.completeRegistration(ctx, lead.machine, n.ID, names)
 	}
-	if clustername.Differ(clusterName, s.Policy.ClusterName) {
-		return nil, topology.Invalidf("the cluster has the name %q, but --cluster-name is %.140q: correct it or --join", s.Policy.ClusterName, clusterName)
+	if clustername.Differ(r.ClusterName, s.Policy.ClusterName) {
+		return nil, topology.Invalidf("the cluster has the name %q, but --cluster-name is %.140q: correct it or --join", s.Policy.ClusterName, r.ClusterName)
 	}
 	if taken, isTaken := errors.AsType[*topology.NameTakenError](refusal); isTaken {
 		// The node asks every second while it waits, which must not fill the log.
 		return nil, c.applicants.refuse(s, command.Addr, taken, now)
+	}
+	if err := topology.CheckCertificateNames(s, names); err != nil && refusal == nil && s.Has(protocol.Level9) {
+		return nil, err
 	}
 	answer, err := c.propose(ctx, command)
 	if err != nil {
@@ -236,7 +248,7 @@ func (c *Controller) registerHere(ctx context.Context, command topology.Register
 	if !ok {
 		return nil, fmt.Errorf("unexpected answer %T to a registration", answer)
 	}
-	return registerResponse(lead.machine.State(), registered.Node), nil
+	return c.completeRegistration(ctx, lead.machine, registered.Node, names)
 }
 
 func registerResponse(s *topology.State, node raft.NodeID) *flotillav1.RegisterResponse {

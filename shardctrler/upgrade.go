@@ -15,6 +15,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -23,7 +24,7 @@ import (
 // The feature level of the cluster rises in steps, each of which can be repeated:
 //
 //  1. The leader of the config group asks every member which levels it supports. If one does not respond or is
-//     too old, nothing changes.
+//     too old, nothing changes. Neither does it if the level would lock out recent clients; see protection.go.
 //  2. Every member prepares its files, which means that it marks them with the new level. The leader's node does so
 //     first. From then on, older builds refuse to open the files.
 //  3. The config group commits the level, unless another node has joined since step 1.
@@ -62,7 +63,11 @@ func (u upgradesServer) PrepareLevel(_ context.Context, r *flotillav1.PrepareLev
 	if err := c.options.Levels.Prepare(r.Level); err != nil {
 		return nil, toStatus(err)
 	}
-	return c.ownLevels(), nil
+	response := c.ownLevels()
+	if r.Level == 0 && c.options.ClientsWithoutUser != nil {
+		response.Clients = c.options.ClientsWithoutUser()
+	}
+	return response, nil
 }
 
 // Upgrade reports the feature levels. If the request sets Finish, it also raises the level of the cluster. If the
@@ -72,7 +77,8 @@ func (u upgradesServer) Upgrade(ctx context.Context, r *flotillav1.UpgradeReques
 	c := u.controller
 	answer, err := forwardTo(ctx, c, func(ctx context.Context) (*flotillav1.UpgradeStatus, error) {
 		if r.Finish {
-			return c.finishUpgrade(ctx, 0 /* targetLevel */, fmt.Sprintf("an operator at node %d", c.self()))
+			return c.finishUpgrade(ctx, UpgradeOrder{Initiator: fmt.Sprintf("an operator at node %d", c.self()),
+				Caller: access.CallerOf(ctx).Name(), AdoptClients: r.AdoptClients, Force: r.Force})
 		}
 		return c.upgradeStatus(ctx)
 	}, func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.UpgradeStatus, error) {
@@ -95,6 +101,7 @@ func (c *Controller) upgradeStatus(ctx context.Context) (*flotillav1.UpgradeStat
 		return nil, err
 	}
 	levels := survey(ctx, newLevelSurvey(s.Map(), s), localUpgradeSteps{c})
+	levels.reviewAccess(s, UpgradeOrder{})
 	answer := levels.status()
 	if levels.blocked() {
 		return answer, nil
@@ -111,14 +118,14 @@ func (c *Controller) leaderState(ctx context.Context) (*topology.State, error) {
 }
 
 // finishUpgrade runs RaiseClusterLevel on this node. Concurrent calls run one after another.
-func (c *Controller) finishUpgrade(ctx context.Context, targetLevel uint32, initiator string) (*flotillav1.UpgradeStatus, error) {
+func (c *Controller) finishUpgrade(ctx context.Context, o UpgradeOrder) (*flotillav1.UpgradeStatus, error) {
 	select {
 	case c.upgradeSem <- struct{}{}:
 		defer func() { <-c.upgradeSem }()
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	answer, s, err := RaiseClusterLevel(ctx, localUpgradeSteps{c}, targetLevel, initiator)
+	answer, s, err := RaiseClusterLevel(ctx, localUpgradeSteps{c}, o)
 	if err != nil || s == nil {
 		return answer, err
 	}
@@ -144,23 +151,37 @@ type LevelAnswer struct {
 	Err    error
 }
 
-// RaiseClusterLevel raises the cluster's feature level to targetLevel. If that is 0, it uses the highest level that any
-// node supports. If a node blocks the upgrade, the level stays unchanged, and the returned status names the node.
-// The returned state is nil in that case, and otherwise has the new level. The initiator says who asked for the
-// upgrade, and appears in the raise-level event.
-func RaiseClusterLevel(ctx context.Context, steps UpgradeSteps, targetLevel uint32, initiator string) (answer *flotillav1.UpgradeStatus, s *State, err error) {
+// UpgradeOrder is a request to raise the feature level.
+type UpgradeOrder struct {
+	// Level is the level to reach. Zero selects the highest that any node supports.
+	Level uint32
+	// Initiator says who asked for the upgrade, and appears in the raise-level event.
+	Initiator string
+	// Caller is the name of the operator's certificate, which is never locked out.
+	Caller string
+	// AdoptClients and Force are as in flotillav1.UpgradeRequest.
+	AdoptClients, Force bool
+}
+
+// RaiseClusterLevel raises the cluster's feature level. If a node or a client blocks the upgrade, the level stays
+// unchanged, and the returned status names it. The returned state is nil in that case, and otherwise has the new level.
+func RaiseClusterLevel(ctx context.Context, steps UpgradeSteps, o UpgradeOrder) (answer *flotillav1.UpgradeStatus, s *State, err error) {
+	var accessChanges []string
 	for {
 		s, err = steps.LatestState(ctx)
 		if err != nil {
 			return nil, nil, err
 		}
 		levels := survey(ctx, newLevelSurvey(s.Map(), s), steps)
-		if targetLevel != 0 {
-			levels.targetLevel = targetLevel
+		if o.Level != 0 {
+			levels.targetLevel = o.Level
 		}
 		if levels.targetLevel <= levels.level {
-			return levels.status(), s, nil
+			answer = levels.status()
+			answer.AccessChanges = accessChanges
+			return answer, s, nil
 		}
+		levels.reviewAccess(s, o)
 		if !levels.blocked() {
 			// Prepare this node first, so that it knows to complete the upgrade after an interruption.
 			err = steps.PrepareOwn(levels.targetLevel)
@@ -172,7 +193,10 @@ func RaiseClusterLevel(ctx context.Context, steps UpgradeSteps, targetLevel uint
 		if levels.blocked() {
 			return levels.status(), nil, nil
 		}
-		err = steps.RaiseLevel(ctx, topology.RaiseLevel{Level: levels.targetLevel, Nodes: levels.ids(), By: initiator})
+		err = steps.RaiseLevel(ctx, topology.RaiseLevel{Level: levels.targetLevel, Nodes: levels.ids(), By: o.Initiator, Protection: levels.access.protection})
+		if err == nil {
+			accessChanges = levels.access.changes
+		}
 		var stale *topology.StaleError
 		// Retry after a StaleError: another node has joined, or another leader has raised the level first.
 		if err != nil && !errors.As(err, &stale) {
@@ -208,6 +232,8 @@ type levelSurvey struct {
 	// targetLevel is the level to raise the cluster to.
 	targetLevel uint32
 	nodes       []*surveyedNode
+	// access is zero unless the cluster is about to reach level 9.
+	access accessReview
 }
 
 // surveyedNode is a member of the cluster with its response.
@@ -371,9 +397,16 @@ func releaseFor(level uint32) string {
 	return "a newer release"
 }
 
-// blocked reports whether any node blocks the upgrade.
+// reviewAccess checks whom the upgrade would lock out. It needs the responses of all nodes.
+func (s *levelSurvey) reviewAccess(state *topology.State, o UpgradeOrder) {
+	if s.level < protocol.Level9 && s.targetLevel >= protocol.Level9 && !s.blocked() {
+		s.access = reviewAccess(state, s.nodes, o)
+	}
+}
+
+// blocked reports whether any node, user or client blocks the upgrade.
 func (s *levelSurvey) blocked() bool {
-	return slices.ContainsFunc(s.nodes, func(n *surveyedNode) bool { return s.problem(n) != "" })
+	return len(s.access.obstacles) > 0 || slices.ContainsFunc(s.nodes, func(n *surveyedNode) bool { return s.problem(n) != "" })
 }
 
 func (s *levelSurvey) ids() []raft.NodeID {
@@ -385,7 +418,7 @@ func (s *levelSurvey) ids() []raft.NodeID {
 }
 
 func (s *levelSurvey) status() *flotillav1.UpgradeStatus {
-	w := &flotillav1.UpgradeStatus{Level: s.level, Next: s.targetLevel}
+	w := &flotillav1.UpgradeStatus{Level: s.level, Next: s.targetLevel, WaitingFor: slices.Clone(s.access.obstacles)}
 	for _, n := range s.nodes {
 		node := &flotillav1.NodeLevel{NodeId: uint64(n.id), Name: n.name, Version: n.version, Problem: s.problem(n)}
 		if n.response != nil {
@@ -437,7 +470,7 @@ func (l *reconcilerLoop) completeUpgrade(ctx context.Context, now time.Time, sta
 		ctx, cancel := context.WithTimeout(ctx, levelAskTimeout+levelPrepareTimeout+proposeTimeout)
 		defer cancel()
 		initiator := fmt.Sprintf("node %d, because a node was prepared for it already", l.c.self())
-		if _, err := l.c.finishUpgrade(ctx, preparedLevel, initiator); err != nil && ctx.Err() == nil {
+		if _, err := l.c.finishUpgrade(ctx, UpgradeOrder{Level: preparedLevel, Initiator: initiator}); err != nil && ctx.Err() == nil {
 			l.c.logger.Info("cannot complete the upgrade yet", "level", preparedLevel, "error", err)
 		}
 	})

@@ -123,6 +123,8 @@ func TestHealthOfCertificates(t *testing.T) {
 		c.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
 		c.Adjust = func(i int, o *node.Options) { o.TLS = tlsfiles.Paths(files[i]) }
 		c.Bootstrap(3, smallShape)
+		// The page then needs no password.
+		c.mustRun("access enforce --off")
 		c.awaitConcern(concern.CertificateExpires, report.Warning)
 		c.mustRun("status --check")
 

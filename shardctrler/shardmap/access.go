@@ -1,5 +1,13 @@
 package shardmap
 
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
 // Access holds the users of a cluster. Only nodes receive it with the map, so it is empty for clients.
 type Access struct {
 	// Revision is the map revision of the last change to Access, or 0 if there was none.
@@ -8,6 +16,44 @@ type Access struct {
 	Enforced bool
 	// Users holds the users that operators have created or changed.
 	Users []User
+	Certificates
+}
+
+// Equal reports whether a and b are equal. Comparing revisions is not enough, because a repair of the config group can
+// correct users without changing the revision.
+func (a *Access) Equal(b *Access) bool {
+	return a.Revision == b.Revision && a.Enforced == b.Enforced && slices.Equal(a.Users, b.Users) &&
+		slices.Equal(a.Nodes, b.Nodes) && slices.Equal(a.FormerUsers, b.FormerUsers)
+}
+
+// Certificates tells the certificates of nodes from those of users. It is empty below feature level 9.
+type Certificates struct {
+	// Nodes is sorted by node. It is empty without TLS.
+	Nodes []NodeCertificate
+	// FormerUsers has the NameDigest of each deleted user, oldest first. No node may take such a name.
+	FormerUsers []uint64
+}
+
+// NodeCertificate says that a node uses a certificate with this common name.
+type NodeCertificate struct {
+	Node raft.NodeID
+	Name string
+}
+
+// NamesOf returns the common names that a node has registered.
+func (c *Certificates) NamesOf(node raft.NodeID) (names []string) {
+	for _, n := range c.Nodes {
+		if n.Node == node {
+			names = append(names, n.Name)
+		}
+	}
+	return names
+}
+
+// NameDigest returns the form in which the name of a deleted user is kept. It is stored, so it must not change.
+func NameDigest(name string) uint64 {
+	sum := sha256.Sum256([]byte(name))
+	return binary.BigEndian.Uint64(sum[:])
 }
 
 // User is a user as it is stored.

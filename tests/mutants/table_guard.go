@@ -43,7 +43,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-gives-rights-to-certificate-named-default",
 			breaks:  "the name default in a certificate gives no rights by itself",
-			changes: in("node/internal/guard/caller.go", "u != nil && u.Revision == 0 {", "u != nil && false {"),
+			changes: in("internal/keys/access/table.go", "u != nil && u.Revision != 0 {", "u != nil {"),
 			killers: by(guard, "TestCallsAllowedForEachKindOfCaller"),
 		},
 		{
@@ -61,7 +61,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-admits-disabled-user",
 			breaks:  "a disabled user has no rights",
-			changes: in("node/internal/guard/caller.go", "case id.unknownCert || !u.On:", "case id.unknownCert:"),
+			changes: in("node/internal/guard/caller.go", "case !u.On:", "case false:"),
 			killers: by(guard, "TestCallsAllowedForEachKindOfCaller"),
 		},
 		{
@@ -151,13 +151,13 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-lets-client-certificate-register",
 			breaks:  "only a server certificate may register a node",
-			changes: in("node/internal/guard/guard.go", "isNewServer := id.unknownCert && c.isServer()", "isNewServer := id.unknownCert"),
+			changes: in("node/internal/guard/guard.go", "return isDirectNode || id.mayJoin", "return isDirectNode || id.unknownCert"),
 			killers: by(guard, "TestRightsToRegisterAHost"),
 		},
 		{
 			name:    "guard-accepts-unregistered-host-as-node",
 			breaks:  "a certificate of an unregistered host may only join",
-			changes: in("node/internal/guard/guard.go", "id.unknownCert && c.isServer() && needed == needJoining:", "id.unknownCert && c.isServer():"),
+			changes: in("node/internal/guard/guard.go", "id.mayJoin && needed == needJoining:", "id.mayJoin:"),
 			killers: by(guard, "TestCallsAllowedForEachKindOfCaller"),
 		},
 		{
@@ -319,13 +319,13 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-records-nodes-as-clients",
 			breaks:  "nodes are not in the list of recent clients",
-			changes: in("node/internal/guard/guard.go", "if !id.isNode && needed != needNothing &&", "if needed != needNothing &&"),
+			changes: in("node/internal/guard/guard.go", "\tcase !id.isNode:\n", "\tcase true:\n"),
 			killers: by(guard, "TestVerdictsOnClients"),
 		},
 		{
 			name:    "guard-records-joining-node-as-client",
 			breaks:  "a node that joins is not in the list of recent clients",
-			changes: in("node/internal/guard/guard.go", "if id.unknownCert && c.isServer() && c.claimsNode {", "if false {"),
+			changes: in("node/internal/guard/guard.go", "(id.isNode || id.mayJoin):", "id.isNode:"),
 			killers: by(guard, "TestVerdictsOnClients"),
 		},
 		{

@@ -30,7 +30,7 @@ func joiningMutants() []*mutant {
 		{
 			name:    "registers-with-another-name",
 			breaks:  "the config group refuses a new node that expects another name",
-			changes: in("shardctrler/service.go", "clustername.Differ(clusterName, s.Policy.ClusterName)", "false"),
+			changes: in("shardctrler/service.go", "clustername.Differ(r.ClusterName, s.Policy.ClusterName)", "false"),
 			killers: by("./tests/virtual", "TestClusterNames"),
 		},
 		{

@@ -192,15 +192,20 @@ func TestAccessManual(t *testing.T) {
 	c.wantOutput("ops", "access enforce --force", 0, "rights are enforced")
 }
 
-// enforce turns on the enforcement of rights, and checks what is refused before and after.
+// enforce turns the enforcement of rights off and on again, and checks what is refused before and after.
 func (c *accessCluster) enforce() {
-	c.mustRunAs("report", "put", "other", "1")
-	c.wantOutput("ops", "access status", 0, "rights are not enforced", "2 would be refused", `there is no user "report"`, "everybody may look")
-	c.wantOutput("ops", "access enforce --force", 1, "lock you out")
+	c.wantOutput("report", "put other 1", 1, `flotilla user set "report"`)
 	c.createFromManual("ops")
+	if got := c.pageStatus("ops"); got != http.StatusOK {
+		c.t.Errorf("the page with the password of ops: got status %d, want 200", got)
+	}
+	c.mustRunAs("ops", "access", "enforce", "--off")
+	c.mustRunAs("report", "put", "other", "1")
+	c.wantOutput("ops", "access status", 0, "rights are not enforced", "1 would be refused", `there is no user "report"`, "everybody may look")
+	c.wantOutput("report", "access enforce --force", 1, "lock you out")
 	c.wantOutput("ops", "access enforce", 1, `there is no user "report"`, "nothing was changed, because 1 client would be refused")
 	c.mustRunAs("report", "get", "other")
-	c.mustRunAs("ops", "user", "set", "report", "on", "%R~*", "+get")
+	c.mustRunAs("ops", "user", "set", "report", "on", "%R~*", "+get", "+acl|log", "+acl|setuser")
 	c.wantOutput("ops", "access enforce", 0, "0 would be refused", "rights are enforced")
 	c.wantOutput("stranger", "get other", 1, `user "stranger" does not exist`, "--tls-cert")
 	if got := c.pageStatus(""); got != http.StatusUnauthorized {

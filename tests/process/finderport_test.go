@@ -49,7 +49,7 @@ func useSecuredFinder(t *testing.T, host string) {
 		finders = append(finders, c.FinderAddr(i))
 	}
 	c.Flags = tlsFlags(files)
-	c.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
+	c.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Node(t, host).TLS(t)}}
 	c.Adjust = func(_ int, line []string) []string {
 		return slices.Concat(line, tlsFlags(files), []string{"--resp-password-file", passwordFile})
 	}

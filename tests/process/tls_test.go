@@ -135,14 +135,15 @@ func TestTLS(t *testing.T) {
 	c.MustRun("check", "--duration", "1s", "--clients", "4")
 	c.tryWithoutTLS()
 
+	// Replace the CA in three steps: trust both CAs, sign with the new one, and stop trusting the old one. The last step
+	// closes the connections that have used a certificate of the old one.
+	c.rotate(oldCA, oldCA, newCA)
+	c.useClientCert(newCA.Client(t))
 	client := c.Redis(0)
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 	waitWriters := startCounterLoad(ctx, client, counterKeyNames(8))
 	waitCounter(t, client, "counter-0", 50)
-	// Replace the CA in three steps: trust both CAs, sign with the new one, and stop trusting the old one.
-	c.rotate(oldCA, oldCA, newCA)
-	c.useClientCert(newCA.Client(t))
 	c.rotate(newCA, oldCA, newCA)
 	c.rotate(newCA, newCA)
 	c.Stop(2)

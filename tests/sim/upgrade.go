@@ -67,7 +67,7 @@ func (n *node) raiseLevel(level uint32, requester string) {
 	w.counts.Finishes++
 	w.note("finish", n.num, uint64(level), 0, nil)
 	w.startTask(func() {
-		answer, raised, err := shardctrler.RaiseClusterLevel(context.Background(), upgradeSteps{n, proc}, level, requester)
+		answer, raised, err := shardctrler.RaiseClusterLevel(context.Background(), upgradeSteps{n, proc}, shardctrler.UpgradeOrder{Level: level, Initiator: requester})
 		w.note("finished", n.num, uint64(answer.GetLevel()), uint64(len(answer.GetWaitingFor())), func() string { return fmt.Sprint(err, answer.GetWaitingFor()) })
 		if raised != nil {
 			w.counts.Finished++

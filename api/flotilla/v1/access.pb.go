@@ -827,8 +827,9 @@ type SeenClient struct {
 	LastMs int64 `protobuf:"varint,5,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"`
 	// problem says why the client is refused once rights are enforced. It is empty if the client is accepted.
 	Problem string `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`
-	// is_server is true if the client's certificate is also valid for a server. Releases up to 0.8.0 do not record that.
-	IsServer      bool `protobuf:"varint,7,opt,name=is_server,json=isServer,proto3" json:"is_server,omitempty"`
+	// is_server is true if the client's certificate is also valid for a server. It is absent if release 0.8.0 or
+	// an earlier one has recorded the client.
+	IsServer      *bool `protobuf:"varint,7,opt,name=is_server,json=isServer,proto3,oneof" json:"is_server,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -906,8 +907,8 @@ func (x *SeenClient) GetProblem() string {
 }
 
 func (x *SeenClient) GetIsServer() bool {
-	if x != nil {
-		return x.IsServer
+	if x != nil && x.IsServer != nil {
+		return *x.IsServer
 	}
 	return false
 }
@@ -969,7 +970,7 @@ const file_flotilla_v1_access_proto_rawDesc = "" +
 	"\x04user\x18\x05 \x01(\fR\x04user\x12\x17\n" +
 	"\alast_ns\x18\x06 \x01(\x03R\x06lastNs\x12\x16\n" +
 	"\x06client\x18\a \x01(\fR\x06client\x12\x12\n" +
-	"\x04node\x18\b \x01(\tR\x04node\"\xae\x01\n" +
+	"\x04node\x18\b \x01(\tR\x04node\"\xc1\x01\n" +
 	"\n" +
 	"SeenClient\x12\x12\n" +
 	"\x04door\x18\x01 \x01(\tR\x04door\x12\x12\n" +
@@ -977,8 +978,10 @@ const file_flotilla_v1_access_proto_rawDesc = "" +
 	"\x04host\x18\x03 \x01(\tR\x04host\x12\x14\n" +
 	"\x05needs\x18\x04 \x03(\tR\x05needs\x12\x17\n" +
 	"\alast_ms\x18\x05 \x01(\x03R\x06lastMs\x12\x18\n" +
-	"\aproblem\x18\x06 \x01(\tR\aproblem\x12\x1b\n" +
-	"\tis_server\x18\a \x01(\bR\bisServer2\xee\x01\n" +
+	"\aproblem\x18\x06 \x01(\tR\aproblem\x12 \n" +
+	"\tis_server\x18\a \x01(\bH\x00R\bisServer\x88\x01\x01B\f\n" +
+	"\n" +
+	"_is_server2\xee\x01\n" +
 	"\x06Access\x12<\n" +
 	"\bGetUsers\x12\x1c.flotilla.v1.GetUsersRequest\x1a\x12.flotilla.v1.Users\x12S\n" +
 	"\fChangeAccess\x12 .flotilla.v1.ChangeAccessRequest\x1a!.flotilla.v1.ChangeAccessResponse\x12Q\n" +
@@ -1047,6 +1050,7 @@ func file_flotilla_v1_access_proto_init() {
 		(*ChangeAccessRequest_Restore)(nil),
 		(*ChangeAccessRequest_MissingRights)(nil),
 	}
+	file_flotilla_v1_access_proto_msgTypes[10].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

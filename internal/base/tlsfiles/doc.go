@@ -18,6 +18,8 @@
 //   - If new files revoke the certificate of an established connection, that connection is closed.
 //   - [Files.Watch] closes a client's connection once its certificate has expired, or its CA has left the CA file. It
 //     does not close links between nodes.
+//   - If Options.Host is set, a certificate with another common name comes into use only after [Files.Watch] has
+//     registered that name.
 //   - The caller has to limit the duration of a handshake.
 //
 // # Who has to show a certificate

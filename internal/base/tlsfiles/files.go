@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"log/slog"
 	"net"
@@ -72,6 +71,8 @@ type Files struct {
 	peers   peerList
 	current atomic.Pointer[fileSet]
 	changes atomic.Uint64
+	// names is the result of Names. It changes only while mu is held.
+	names atomic.Pointer[[]string]
 	// checkedAt is when the files were last checked, in Unix nanoseconds.
 	checkedAt atomic.Int64
 
@@ -81,6 +82,8 @@ type Files struct {
 	// loadError says why the files on disk are invalid. It is empty if they are in use.
 	loadError   string
 	lastWarning warning
+	// wantedName is set while the files on disk wait for Watch to register their common name.
+	wantedName *string
 }
 
 // Load reads and checks the files.
@@ -108,6 +111,7 @@ func load(options Options, now func() time.Time) (*Files, error) {
 	}
 	f.peers.setRevocations(&s.revoked)
 	f.current.Store(s)
+	f.names.Store(&[]string{s.leaf.Subject.CommonName})
 	f.checkedAt.Store(now().UnixNano())
 	return f, nil
 }
@@ -139,18 +143,18 @@ func (f *Files) reload(now time.Time) (hasChanged bool) {
 	// The file information must be taken before the files are read: a file that changes in between is then
 	// read again next time.
 	fileInfos := statFiles(f.options.Paths)
-	if f.loadError == "" && sameFileInfos(fileInfos, f.fileInfos) {
+	if f.loadError == "" && f.wantedName == nil && sameFileInfos(fileInfos, f.fileInfos) {
 		f.checkedAt.Store(now.UnixNano())
 		return false
 	}
-	f.fileInfos = fileInfos
+	f.fileInfos, f.wantedName = fileInfos, nil
 	s, err := readSet(f.options, now)
 	f.checkedAt.Store(now.UnixNano())
 	if err != nil {
-		if f.loadError != err.Error() {
-			f.loadError = err.Error()
-			f.logger.Error("the new TLS files are invalid, the previous ones stay in use: correct the files", "error", err)
-		}
+		f.setLoadError(err)
+		return false
+	}
+	if !f.mayUseName(s.leaf.Subject.CommonName) {
 		return false
 	}
 	f.peers.setRevocations(&s.revoked)
@@ -162,6 +166,14 @@ func (f *Files) reload(now time.Time) (hasChanged bool) {
 	}
 	f.loadError = ""
 	return !previous.equal(s)
+}
+
+// setLoadError records why the files on disk are not in use, and logs a new reason. The caller must hold f.mu.
+func (f *Files) setLoadError(err error) {
+	if f.loadError != err.Error() {
+		f.loadError = err.Error()
+		f.logger.Error("the new TLS files are invalid, the previous ones stay in use: correct the files", "error", err)
+	}
 }
 
 // statFiles returns the file information of the files; nil for a file that does not exist.
@@ -211,14 +223,16 @@ func (f *Files) ListWarning() string { return f.latest().listWarning(f.now()) }
 func (f *Files) Changes() uint64 { return f.changes.Load() }
 
 // Watch checks the files regularly until ctx is done, and logs a warning before they expire. It closes the connections
-// of clients that a handshake would now refuse. isNode tells which callers of the gRPC port are no clients.
-func (f *Files) Watch(ctx context.Context, isNode func(*x509.Certificate) bool) {
+// of clients that a handshake would now refuse. It registers the name of a new certificate with the cluster.
+func (f *Files) Watch(ctx context.Context, cluster Cluster) {
 	ticker := time.NewTicker(watchInterval)
 	defer ticker.Stop()
 	for {
-		s := f.latest()
+		f.latest()
+		f.registerWantedName(ctx, cluster)
+		s := f.current.Load()
 		f.warn(s)
-		if closed := f.peers.closeUntrusted(s, f.now(), isNode); closed > 0 {
+		if closed := f.peers.closeUntrusted(s, f.now(), cluster.IsNode); closed > 0 {
 			f.logger.Warn("closed connections whose certificates have expired, or whose CA is no longer trusted", "connections", closed)
 		}
 		select {
@@ -298,7 +312,7 @@ func (f *Files) mutualConfig(raw net.Conn, kind peerKind) *tls.Config {
 	s := f.latest()
 	config := s.mutual.Clone()
 	// A tls.Conn keeps its configuration, and so keeps p in the list of peers.
-	p := &peer{kind: kind, conn: raw, verifiedBy: s}
+	p := &peer{kind: kind, ownName: s.leaf.Subject.CommonName, conn: raw, verifiedBy: s}
 	config.VerifyConnection = func(state tls.ConnectionState) error {
 		return f.peers.admit(p, state.VerifiedChains)
 	}

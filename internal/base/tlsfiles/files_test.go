@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"log/slog"
 	"math/big"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -218,11 +217,7 @@ func TestLoadForAClient(t *testing.T) {
 }
 
 func issueNodeCert(t *testing.T, ca *tlstest.CA, change func(*x509.Certificate)) tlstest.Pair {
-	return ca.Issue(t, func(c *x509.Certificate) {
-		c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
-		c.IPAddresses = []net.IP{net.ParseIP(host)}
-		change(c)
-	})
+	return ca.NodeWith(t, change, host)
 }
 
 func write(t *testing.T, path string, content []byte) {
@@ -431,7 +426,7 @@ func TestWatchChecksTheFilesUntilItsContextEnds(t *testing.T) {
 		w.now = time.Now // This is the bubble's virtual time.
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		go w.Watch(ctx, func(*x509.Certificate) bool { return false })
+		go w.Watch(ctx, Cluster{})
 		synctest.Wait()
 		next := w.ca.Node(t, host)
 		w.paths.Write(t, next, w.ca)

@@ -24,6 +24,8 @@ const (
 // peer is the other end of a connection.
 type peer struct {
 	kind peerKind
+	// ownName is the common name that this end has shown.
+	ownName string
 	// conn is the connection below TLS, or nil if that is unknown. Closing it does not wait for the peer.
 	conn net.Conn
 	// chains does not change after peerList.admit.

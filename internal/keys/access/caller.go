@@ -71,6 +71,14 @@ func HostOf(c Caller) string {
 	return ""
 }
 
+// CertificateOf returns the certificate of a caller, or nil if it has none or has logged in with a password.
+func CertificateOf(c Caller) *x509.Certificate {
+	if direct, ok := c.(interface{ Certificate() *x509.Certificate }); ok {
+		return direct.Certificate()
+	}
+	return nil
+}
+
 // HostIn returns an address without its port.
 func HostIn(addr string) string {
 	if host, _, err := net.SplitHostPort(addr); err == nil {

@@ -48,13 +48,13 @@ type Refusal struct {
 	isNodeOnly bool
 	// suspended is true if the user's rights were suspended; see Users.Suspend.
 	suspended bool
-	// failedLogin is true if the caller gave a password that was not accepted.
-	failedLogin bool
+	// whyOff replaces the explanation if the caller is no user.
+	whyOff string
 }
 
 // RefuseOff returns the refusal for a user that is disabled, does not exist, or has failed to log in.
 func (u *User) RefuseOff(object string) *Refusal {
-	return &Refusal{User: u.Name, Reason: ReasonAuth, Object: object, failedLogin: u.failedLogin}
+	return &Refusal{User: u.Name, Reason: ReasonAuth, Object: object, whyOff: u.whyOff}
 }
 
 // RefuseNodeOnly returns the refusal for an operation that only nodes may perform.
@@ -125,8 +125,8 @@ func (r *Refusal) Error() string { return "NOPERM " + r.Explain() }
 // Explain says what the user may not do, and which rule would allow it.
 func (r *Refusal) Explain() string {
 	switch {
-	case r.failedLogin:
-		return fmt.Sprintf("user %q does not exist, is off, or does not have this password", r.User)
+	case r.whyOff != "":
+		return r.whyOff
 	case r.Reason == ReasonAuth:
 		return fmt.Sprintf("user %q does not exist, or is off", r.User)
 	case r.suspended:

@@ -28,6 +28,10 @@ type Table struct {
 	// suspended overrides the restricted users in byName with copies that have no rights. It is nil unless rights are
 	// suspended; see Users.Suspend.
 	suspended map[string]*User
+	// nodeNames has the common names of the nodes' certificates, and formerUsers the digests of deleted users. Both are
+	// empty below feature level 9.
+	nodeNames   map[string]bool
+	formerUsers []uint64
 	// replaced is closed when the node has a newer table.
 	replaced chan struct{}
 }
@@ -53,6 +57,19 @@ func (t *Table) UserOfCertificate(certificate *x509.Certificate) *User {
 		return u
 	}
 	return nil
+}
+
+// IsNodeName reports whether a node has registered this common name.
+func (t *Table) IsNodeName(name string) bool { return t.nodeNames[name] }
+
+// NamesNode reports whether a certificate is valid for a server, and has the common name of a node. It may be nil.
+func (t *Table) NamesNode(certificate *x509.Certificate) bool {
+	return IsServerCertificate(certificate) && t.IsNodeName(certificate.Subject.CommonName)
+}
+
+// WasUser reports whether a user with this name has been deleted.
+func (t *Table) WasUser(name string) bool {
+	return slices.Contains(t.formerUsers, shardmap.NameDigest(name))
 }
 
 // UserOrNobody is like User, but returns a user without rights instead of nil.
@@ -138,19 +155,13 @@ func (us *Users) Follow(m *shardmap.Map) {
 	defer us.mu.Unlock()
 	oldTable := us.Table()
 	oldMap := us.Map()
-	if oldMap == nil || oldMap.ClusterID != m.ClusterID || !sameAccess(oldMap.Access, m.Access) {
+	if oldMap == nil || oldMap.ClusterID != m.ClusterID || !oldMap.Access.Equal(&m.Access) {
 		t := newTable(m.Access, oldTable)
 		us.limiter.SetUsers(t.limitsByName())
 		us.replace(t, oldTable.suspended != nil)
 	}
 	us.limiter.SetNodes(len(m.Nodes))
 	us.shardMap.Store(m)
-}
-
-// sameAccess reports whether a and b are equal. Comparing revisions is not enough, because a repair of the config group
-// can correct users without changing the revision.
-func sameAccess(a, b shardmap.Access) bool {
-	return a.Revision == b.Revision && a.Enforced == b.Enforced && slices.Equal(a.Users, b.Users)
 }
 
 // Suspend revokes all rights of the restricted users, or restores them if suspend is false. Suspended users can still
@@ -199,7 +210,10 @@ func (us *Users) Held() <-chan struct{} { return us.holdEnded }
 
 func newTable(a shardmap.Access, oldTable *Table) *Table {
 	t := &Table{Revision: a.Revision, Enforced: a.Enforced, byName: make(map[string]*User, len(a.Users)+1), rulesByName: make(map[string]string, len(a.Users)+1),
-		replaced: make(chan struct{})}
+		nodeNames: make(map[string]bool), formerUsers: a.FormerUsers, replaced: make(chan struct{})}
+	for _, n := range a.Nodes {
+		t.nodeNames[n.Name] = true
+	}
 	for _, storedUser := range slices.Concat([]shardmap.User{{Name: Default, Rules: defaultRules}}, a.Users) {
 		if storedUser.Rules != "" && hasInitialRights(storedUser.Name, storedUser.Rules) {
 			storedUser = shardmap.User{Name: Default, Rules: defaultRules + "\n" + storedUser.Rules}

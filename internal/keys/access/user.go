@@ -71,8 +71,8 @@ type User struct {
 	unrestricted bool
 	// suspended is true in the copies without rights that Users.Suspend makes.
 	suspended bool
-	// failedLogin is true in the users that FailedLogin returns.
-	failedLogin bool
+	// whyOff explains the refusals of a stand-in for a caller that is no user. It is empty for other users.
+	whyOff string
 }
 
 // Nobody returns a user without rights.
@@ -81,8 +81,31 @@ func Nobody(name string) *User { return &User{Name: name, Selectors: []Selector{
 // FailedLogin is like Nobody, for a caller whose password was not accepted.
 func FailedLogin(name string) *User {
 	u := Nobody(name)
-	u.failedLogin = true
+	u.whyOff = fmt.Sprintf("user %q does not exist, is off, or does not have this password", name)
 	return u
+}
+
+// UnknownCertificate is like Nobody, for a certificate that has no user.
+func UnknownCertificate(name string) *User {
+	u := Nobody(name)
+	u.whyOff = UnknownCertificateText(name)
+	return u
+}
+
+// UnknownCertificateText tells the client of a certificate without a user how it can get rights.
+func UnknownCertificateText(name string) string {
+	if err := CheckCertificateName(name); err != nil {
+		return fmt.Sprintf("user %q does not exist, and %v", name, err)
+	}
+	return fmt.Sprintf("user %q does not exist: an operator can create it for this certificate with: flotilla user set %[1]q on RULE...", name)
+}
+
+// CheckCertificateName returns an error if a certificate with this common name cannot get a user of its own.
+func CheckCertificateName(name string) error {
+	if name == Default || checkName(name) != nil {
+		return errors.New("a certificate needs a common name without spaces, other than default, to have its own user")
+	}
+	return nil
 }
 
 // Unrestricted reports whether the user may do everything, so that nothing has to be checked.
@@ -99,6 +122,14 @@ func Parse(name, storedRules string) *User {
 	}
 	u.unrestricted = slices.ContainsFunc(u.Selectors, func(s Selector) bool { return s.allowsAll() })
 	return u
+}
+
+// ParseDefault is like Parse, for the stored rules of Default. They are empty if it was never changed.
+func ParseDefault(storedRules string) *User {
+	if hasInitialRights(Default, storedRules) {
+		storedRules = defaultRules + "\n" + storedRules
+	}
+	return Parse(Default, storedRules)
 }
 
 // Edit applies the arguments of ACL SETUSER to a user's stored rules, which are "" for a new user. It returns the rules

@@ -17,7 +17,10 @@ func EncodeForNodes(m *shardmap.Map) *flotillav1.ShardMap {
 	message := Encode(m)
 	message.Holds = EncodeHolds(m.Holds)
 	if a := &m.Access; a.Revision != 0 {
-		message.Users = &flotillav1.Users{Revision: a.Revision, Enforced: a.Enforced}
+		message.Users = &flotillav1.Users{Revision: a.Revision, Enforced: a.Enforced, FormerUsers: a.FormerUsers}
+		for _, n := range a.Nodes {
+			message.Users.NodeCertificates = append(message.Users.NodeCertificates, &flotillav1.NodeCertificate{NodeId: uint64(n.Node), Name: []byte(n.Name)})
+		}
 		for _, u := range a.Users {
 			message.Users.Users = append(message.Users.Users, &flotillav1.User{Name: u.Name, Rules: []byte(u.Rules), Revision: u.Revision})
 		}
@@ -97,6 +100,10 @@ func decode(message *flotillav1.ShardMap) *shardmap.Map {
 	for _, u := range message.GetUsers().GetUsers() {
 		m.Access.Users = append(m.Access.Users, shardmap.User{Name: u.GetName(), Rules: string(u.GetRules()), Revision: u.GetRevision()})
 	}
+	for _, n := range message.GetUsers().GetNodeCertificates() {
+		m.Access.Nodes = append(m.Access.Nodes, shardmap.NodeCertificate{Node: raft.NodeID(n.GetNodeId()), Name: string(n.GetName())})
+	}
+	m.Access.FormerUsers = message.GetUsers().GetFormerUsers()
 	for i, a := range message.GetShards() {
 		m.Shards[i] = shardmap.Assignment{Group: raft.GroupID(a.GetGroup()), Generation: shardmap.Generation(a.GetGeneration())}
 	}

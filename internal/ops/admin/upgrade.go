@@ -16,11 +16,11 @@ import (
 	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// callUpgrade requests the feature levels, and raises the cluster's level if finish is true. Release 0.1.0 lacks
+// callUpgrade requests the feature levels, and raises the cluster's level if r says so. Release 0.1.0 lacks
 // this RPC, so if the server runs that release, the other nodes are tried.
-func (c *Client) callUpgrade(ctx context.Context, finish bool) (*flotillav1.UpgradeStatus, error) {
+func (c *Client) callUpgrade(ctx context.Context, r *flotillav1.UpgradeRequest) (*flotillav1.UpgradeStatus, error) {
 	call := func(ctx context.Context, upgrades flotillav1.UpgradesClient) (*flotillav1.UpgradeStatus, error) {
-		return upgrades.Upgrade(ctx, &flotillav1.UpgradeRequest{Finish: finish})
+		return upgrades.Upgrade(ctx, r)
 	}
 	s, err := CallService(ctx, c, c.timeoutPerServer(), flotillav1.NewUpgradesClient, call)
 	if !errors.Is(err, ErrUnknownCall) {
@@ -135,24 +135,34 @@ const (
 
 // UpgradeStatus returns the feature levels of the cluster and its nodes.
 func (c *Client) UpgradeStatus(ctx context.Context) (*flotillav1.UpgradeStatus, error) {
-	return c.callUpgrade(ctx, false /* finish */)
+	return c.callUpgrade(ctx, new(flotillav1.UpgradeRequest))
 }
 
-// FinishUpgrade raises the feature level, and waits until all groups have it. While it waits, it calls onWait with
-// a list of what is still missing.
-func (c *Client) FinishUpgrade(ctx context.Context, timeout time.Duration, onWait func(waitingFor []string)) (*flotillav1.UpgradeStatus, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+// FinishOptions configure FinishUpgrade.
+type FinishOptions struct {
+	Timeout time.Duration
+	// AdoptClients and Force are as in flotillav1.UpgradeRequest.
+	AdoptClients, Force bool
+	// OnStatus is called with each response of the cluster. It may be nil.
+	OnStatus func(*flotillav1.UpgradeStatus)
+}
+
+// FinishUpgrade raises the feature level, and waits until all groups have it.
+func (c *Client) FinishUpgrade(ctx context.Context, o FinishOptions) (*flotillav1.UpgradeStatus, error) {
+	ctx, cancel := context.WithTimeout(ctx, o.Timeout)
 	defer cancel()
 	began := time.Now()
 	for {
-		s, err := c.callUpgrade(ctx, true /* finish */)
+		s, err := c.callUpgrade(ctx, &flotillav1.UpgradeRequest{Finish: true, AdoptClients: o.AdoptClients, Force: o.Force})
 		if err != nil {
 			return nil, err
+		}
+		if o.OnStatus != nil {
+			o.OnStatus(s)
 		}
 		if s.Level >= s.Next && len(s.WaitingFor) == 0 {
 			return s, nil
 		}
-		onWait(s.WaitingFor)
 		starting := slices.ContainsFunc(s.Nodes, func(n *flotillav1.NodeLevel) bool { return n.Highest == 0 })
 		if s.Level < s.Next && (!starting || time.Since(began) >= finishGrace) {
 			return nil, notFinished(s)

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -45,6 +46,13 @@ type identity struct {
 	user *access.User
 	// unknownCert is true if the certificate belongs neither to a node nor to a user.
 	unknownCert bool
+	// mayJoin is true for an unknown certificate with which a node may register.
+	mayJoin bool
+}
+
+// isBelowLevel9 reports whether the cluster is known not to have feature level 9.
+func (id *identity) isBelowLevel9() bool {
+	return id.shardMap != nil && id.shardMap.Level < protocol.Level9
 }
 
 func (g *Guard) newCaller(ctx context.Context, method string) *caller {
@@ -94,30 +102,50 @@ func (c *caller) identity() *identity {
 // identify fills in the identity of a caller without a login.
 func (c *caller) identify(id *identity) {
 	t := id.users
-	id.isNode = c.isNode(id.shardMap)
-	u := t.User(c.userName())
-	if c.certificate != nil && u != nil && u.Revision == 0 {
-		// A certificate named "default" maps to that user only after an operator has configured the user.
-		u = nil
+	id.isNode = c.isNode(id.shardMap, t)
+	u := t.User(access.Default)
+	if c.certificate != nil {
+		u = t.UserOfCertificate(c.certificate)
 	}
 	id.unknownCert = u == nil && !id.isNode
+	id.mayJoin = id.unknownCert && c.mayBecomeNode(t)
 	switch {
 	case id.isNode, id.unknownCert && !t.Enforced:
-	case id.unknownCert || !u.On:
+	case id.unknownCert:
+		id.user = access.UnknownCertificate(c.userName())
+	case !u.On:
 		id.user = access.Nobody(c.userName())
 	default:
 		id.user = u
 	}
 }
 
-func (c *caller) isNode(m *shardmap.Map) bool {
+func (c *caller) isNode(m *shardmap.Map, t *access.Table) bool {
 	if c.certificate == nil {
 		return c.claimsNode && !c.guard.options.HasTLS
 	}
 	if m == nil || !c.isServer() {
 		return false
 	}
+	if m.Level >= protocol.Level9 && !c.hasNameOfNode(t) {
+		return false
+	}
 	return slices.ContainsFunc(m.Nodes, func(n shardmap.Node) bool { return c.certMatchesHost(n.Addr) }) || slices.ContainsFunc(c.guard.options.MovedAddresses(m), c.certMatchesHost)
+}
+
+// hasNameOfNode reports whether the common name in the caller's certificate counts as that of a node.
+func (c *caller) hasNameOfNode(t *access.Table) bool {
+	if t.NamesNode(c.certificate) {
+		return true
+	}
+	// Nodes that restart with new names can register them only at a config group with a majority, and may have to form it
+	// first. This gives a certificate nothing that it could not get by registering.
+	return c.claimsNode && c.mayBecomeNode(t) && !c.guard.options.HasConfigQuorum()
+}
+
+// mayBecomeNode reports whether the caller's certificate is valid for a server, and has never had a user.
+func (c *caller) mayBecomeNode(t *access.Table) bool {
+	return c.isServer() && t.UserOfCertificate(c.certificate) == nil && !t.WasUser(c.userName())
 }
 
 // IsNodeCertificate reports whether a certificate is that of a node of the cluster.
@@ -144,6 +172,14 @@ func (c *caller) Name() string {
 		return c.onBehalfOf[0]
 	}
 	return c.userName()
+}
+
+// Certificate returns the certificate that identifies the caller; see access.CertificateOf.
+func (c *caller) Certificate() *x509.Certificate {
+	if c.login != nil {
+		return nil
+	}
+	return c.certificate
 }
 
 // Host returns the host of the client that Name names; see access.HostOf.

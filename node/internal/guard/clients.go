@@ -28,8 +28,31 @@ const (
 	portRedis = "redis"
 )
 
+// certificateUse says whether a certificate is valid for a server too.
+type certificateUse uint8
+
+const (
+	// useUnknown is the value in the records of releases up to 0.8.0.
+	useUnknown certificateUse = iota
+	useClient
+	useServer
+)
+
 // clientKey identifies a client. Door is the port that it uses: portGRPC or portRedis.
-type clientKey struct{ Door, Name, Host string }
+type clientKey struct {
+	Door, Name, Host string
+	Use              certificateUse `json:",omitempty"`
+}
+
+// keyOf returns the key of a client with a certificate.
+func keyOf(port string, certificate *x509.Certificate, addr string) clientKey {
+	name := certificate.Subject.CommonName
+	key := clientKey{Door: port, Name: name[:min(len(name), limits.UserNameBytesMax)], Host: access.HostIn(addr), Use: useClient}
+	if access.IsServerCertificate(certificate) {
+		key.Use = useServer
+	}
+	return key
+}
 
 // client is a caller that is not a node.
 type client struct {
@@ -53,12 +76,10 @@ func newClients() *clientList {
 
 // noteCall records that a client has made a call that needs the given permission. It does nothing if that
 // permission is empty.
-func (l *clientList) noteCall(port, name, addr string, needed permission) {
+func (l *clientList) noteCall(key clientKey, needed permission) {
 	if needed == "" {
 		return
 	}
-	host, _, _ := net.SplitHostPort(addr)
-	key := clientKey{port, name[:min(len(name), limits.UserNameBytesMax)], host}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c, known := l.byKey[key]
@@ -77,7 +98,7 @@ func (l *clientList) noteCall(port, name, addr string, needed permission) {
 // SawUnnamed records a Redis client that acts as the user "default" without a password.
 func (g *Guard) SawUnnamed(certificate *x509.Certificate, from net.Addr) {
 	if certificate != nil {
-		g.clients.noteCall(portRedis, certificate.Subject.CommonName, from.String(), needKeys)
+		g.clients.noteCall(keyOf(portRedis, certificate, from.String()), needKeys)
 	}
 }
 
@@ -85,6 +106,29 @@ func (g *Guard) SawUnnamed(certificate *x509.Certificate, from net.Addr) {
 type clientsRecord struct {
 	Since   time.Time
 	Clients []client
+}
+
+// storedClients is the content of datadir.ClientsFile. Release 0.8.0 ignores Lenient, and so does not mistake these
+// clients for some that enforcing rights would refuse.
+type storedClients struct {
+	clientsRecord
+	Lenient clientsRecord
+}
+
+// takeChanged reports whether the list has changed since the last call.
+func (l *clientList) takeChanged() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	changed := l.changed
+	l.changed = false
+	return changed
+}
+
+func (l *clientList) load(r clientsRecord) {
+	l.since = r.Since
+	for _, c := range r.Clients[:min(len(r.Clients), clientsMax)] {
+		l.byKey[c.clientKey] = c
+	}
 }
 
 func (l *clientList) snapshot() clientsRecord {
@@ -101,33 +145,31 @@ func (l *clientList) snapshot() clientsRecord {
 // EncodeClients encodes the list of recent clients, to be persisted. It returns nil if nothing has changed since the
 // last call.
 func (g *Guard) EncodeClients() []byte {
-	g.clients.mu.Lock()
-	changed := g.clients.changed
-	g.clients.changed = false
-	g.clients.mu.Unlock()
-	if !changed {
+	changed, lenientChanged := g.clients.takeChanged(), g.lenient.takeChanged()
+	if !changed && !lenientChanged {
 		return nil
 	}
 	// Marshal cannot fail for these field types.
-	encoded, _ := json.Marshal(g.clients.snapshot())
+	encoded, _ := json.Marshal(storedClients{g.clients.snapshot(), g.lenient.snapshot()})
 	return encoded
 }
 
 // DecodeClients loads a list that EncodeClients has returned. It must be called before the first call arrives.
 func (g *Guard) DecodeClients(encoded []byte) error {
-	var r clientsRecord
+	var r storedClients
 	if err := json.Unmarshal(encoded, &r); err != nil {
 		return err
 	}
-	g.clients.since = r.Since
-	for _, c := range r.Clients[:min(len(r.Clients), clientsMax)] {
-		g.clients.byKey[c.clientKey] = c
-	}
+	g.clients.load(r.clientsRecord)
+	g.lenient.load(r.Lenient)
 	return nil
 }
 
 func (c *client) toWire() *flotillav1.SeenClient {
 	w := &flotillav1.SeenClient{Door: c.Door, Name: []byte(c.Name), Host: c.Host, LastMs: c.Last.UnixMilli()}
+	if c.Use != useUnknown {
+		w.IsServer = new(c.Use == useServer)
+	}
 	for _, n := range c.Needs {
 		w.Needs = append(w.Needs, string(n))
 	}
@@ -143,6 +185,8 @@ func problemOf(t *access.Table, c *flotillav1.SeenClient) string {
 		u = nil
 	}
 	switch {
+	case t.IsNodeName(string(c.Name)) && (c.IsServer == nil || *c.IsServer):
+		return ""
 	case u == nil && c.Door == portRedis && defaultUser.Revision != 0 && t.Accepts(defaultUser, access.Password{}):
 		return ""
 	case u == nil && c.Door == portRedis:

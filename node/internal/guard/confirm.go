@@ -20,9 +20,9 @@ const (
 	confirmPause = 20 * time.Millisecond
 )
 
-// awaitConfirmations waits until all nodes have stored the given revision of the users, and returns the names of those that
+// AwaitConfirmations waits until all nodes have stored the given revision of the users, and returns the names of those that
 // have not confirmed in time. It does not wait for nodes that are down.
-func (g *Guard) awaitConfirmations(ctx context.Context, revision uint64) (names []string) {
+func (g *Guard) AwaitConfirmations(ctx context.Context, revision uint64) (names []string) {
 	timeout := confirmTimeout
 	if deadline, ok := ctx.Deadline(); ok {
 		timeout = min(timeout, time.Until(deadline)-responseMargin)

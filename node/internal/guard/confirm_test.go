@@ -70,7 +70,7 @@ func TestANamesakeIsAskedLikeAnyOtherNode(t *testing.T) {
 	w.shardMap.Nodes = []shardmap.Node{{ID: 1, Name: "n1.replaced-1", State: shardmap.NodeUp}, {ID: 2, Name: "n1", State: shardmap.NodeUp}}
 	w.publish()
 	want := []string{"n1"} // The world connects to no other node.
-	if got := w.awaitConfirmations(t.Context(), 0 /* revision */); !slices.Equal(got, want) {
+	if got := w.AwaitConfirmations(t.Context(), 0 /* revision */); !slices.Equal(got, want) {
 		t.Errorf("the unconfirmed nodes are %q, want %q", got, want)
 	}
 	record := new(v1.AccessRecord)

@@ -29,6 +29,8 @@ type Options struct {
 	// MovedAddresses returns new addresses of nodes that the map does not have yet. If all nodes change their addresses at once,
 	// they must accept each other before they can update the map.
 	MovedAddresses func(*shardmap.Map) []string
+	// HasConfigQuorum reports whether this node reaches a majority of the config group.
+	HasConfigQuorum func() bool
 	// RedisPasswords are the passwords from the node's flags, if any.
 	RedisPasswords access.NodePasswords
 	// HasPagePassword is true if the node's flags set a password for the web page.
@@ -52,13 +54,14 @@ type Guard struct {
 	flotillav1.UnimplementedAccessServer
 
 	options Options
-	clients *clientList
+	// clients has the recent clients. lenient has those that only the rules below feature level 9 admit without a user.
+	clients, lenient *clientList
 	// restores has what noteRestore has reported.
 	restores notedRestores
 }
 
 // New returns a guard.
-func New(o Options) *Guard { return &Guard{options: o, clients: newClients()} }
+func New(o Options) *Guard { return &Guard{options: o, clients: newClients(), lenient: newClients()} }
 
 // ServerOptions returns the interceptors. They must run before any interceptor that does work for a call.
 func (g *Guard) ServerOptions() []grpc.ServerOption {
@@ -161,10 +164,10 @@ func (c *caller) authorize(request any) error {
 	id := c.identity()
 	needed := needOf(c.method, request)
 	r, reason := c.refusal(id, needed, request)
-	// The list of clients shows whom enforcing rights would lock out. Omit calls that a user's own rules deny, because
+	// The list of clients shows whom stricter rules would lock out. Omit calls that a user's own rules deny, because
 	// those fail either way.
-	if !id.isNode && needed != needNothing && c.certificate != nil && c.login == nil && (r == nil || id.unknownCert) {
-		c.guard.clients.noteCall(portGRPC, c.userName(), c.addr, c.needToRecord(id, needed))
+	if r == nil || id.unknownCert {
+		c.noteCall(id, needed)
 	}
 	if r == nil {
 		return nil
@@ -173,24 +176,24 @@ func (c *caller) authorize(request any) error {
 	return status.Error(codes.PermissionDenied, wire.DeniedPrefix+reason)
 }
 
-// needToRecord returns the permission to record in the list of clients. It is empty for a joining node, which needs no
-// user, and for a call that the client can do without.
-func (c *caller) needToRecord(id *identity, needed permission) permission {
-	if c.isOptional {
-		return ""
+// noteCall adds a call to the list of recent clients, unless its caller needs no user or can do without the call.
+func (c *caller) noteCall(id *identity, needed permission) {
+	switch {
+	case needed == needNothing, c.isOptional, c.login != nil, c.certificate == nil:
+	case c.claimsNode && (id.isNode || id.mayJoin):
+	case !id.isNode:
+		c.guard.clients.noteCall(keyOf(portGRPC, c.certificate, c.addr), needed)
+	case id.isBelowLevel9():
+		// The certificate names the host of a node, which is no longer enough at level 9.
+		c.guard.lenient.noteCall(keyOf(portGRPC, c.certificate, c.addr), needed)
 	}
-	if id.unknownCert && c.isServer() && c.claimsNode {
-		return ""
-	}
-	return needed
 }
 
 // registersItself reports whether a registration by this caller is for its own node: the caller is a node that does not
 // forward the call, or a server that is not a node yet.
 func (c *caller) registersItself(id *identity) bool {
 	isDirectNode := id.isNode && len(c.onBehalfOf) == 0
-	isNewServer := id.unknownCert && c.isServer()
-	return isDirectNode || isNewServer
+	return isDirectNode || id.mayJoin
 }
 
 // refusal returns why the caller may not make a call. It returns nil if the call is allowed.
@@ -207,8 +210,10 @@ func (c *caller) refusal(id *identity, needed permission, request any) (r *acces
 			return nil, ""
 		}
 		return access.RefuseNodeOnly(name, c.method), fmt.Sprintf("the certificate %q may not register a node at %.255q, because it does not name that host", name, register.Addr)
-	case id.user == nil, id.unknownCert && c.isServer() && needed == needJoining:
+	case id.user == nil, id.mayJoin && needed == needJoining:
 		return nil, ""
+	case isRegister && c.isServer() && c.login == nil:
+		return access.RefuseNodeOnly(name, c.method), fmt.Sprintf("%q is or was the name of a user: give the node a certificate with another common name", name)
 	case c.certificate == nil && id.user.Unrestricted():
 		// Without TLS a refusal would be pointless, because the caller could claim to be a node.
 		return nil, ""
@@ -255,7 +260,8 @@ func (s *guardedStream) Context() context.Context { return s.ctx }
 
 func (s *guardedStream) check() error {
 	current := s.caller.identity()
-	if current == s.authorizedAs.Load() && (current.isNode || !s.isRecordDue()) {
+	isLink := current.isNode && s.caller.claimsNode
+	if current == s.authorizedAs.Load() && (isLink || !s.isRecordDue()) {
 		return nil
 	}
 	if err := s.caller.authorize(s.request); err != nil {

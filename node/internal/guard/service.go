@@ -55,7 +55,7 @@ func (g *Guard) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequ
 	}
 	response, err := g.options.Cluster.ChangeAccess(ctx, &flotillav1.ChangeAccessRequest{Change: r.GetChange()})
 	if err == nil && r.GetConfirm() && response.GetRevision() != 0 {
-		response.UnconfirmedNodes = g.awaitConfirmations(ctx, response.Revision)
+		response.UnconfirmedNodes = g.AwaitConfirmations(ctx, response.Revision)
 	}
 	return response, err
 }
@@ -163,7 +163,7 @@ func mergeClients(seen []*flotillav1.SeenClient) (all []*flotillav1.SeenClient) 
 	slices.SortStableFunc(seen, func(a, b *flotillav1.SeenClient) int { return cmp.Compare(b.LastMs, a.LastMs) })
 	byKey := make(map[clientKey]*flotillav1.SeenClient)
 	for _, c := range seen {
-		key := clientKey{c.Door, string(c.Name), c.Host}
+		key := clientKey{Door: c.Door, Name: string(c.Name), Host: c.Host}
 		if byKey[key] == nil {
 			byKey[key] = c
 			all = append(all, c)

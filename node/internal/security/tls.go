@@ -40,6 +40,14 @@ func (s TLS) Credentials() credentials.TransportCredentials {
 	return s.Files.Credentials()
 }
 
+// Names returns the common names of the certificates that the node's connections may use. It returns none without TLS.
+func (s TLS) Names() []string {
+	if s.Files == nil {
+		return nil
+	}
+	return s.Files.Names()
+}
+
 // HandshakeTimeout limits handshakes at the gRPC and RESP ports. The HTTP port has its own
 // limit.
 const HandshakeTimeout = 5 * time.Second

@@ -133,6 +133,8 @@ func (d *draft) apply(c Command) any {
 		return nil
 	case MissingRights:
 		return errorOrNil(c.applyTo(d))
+	case NameCertificates:
+		return errorOrNil(c.applyTo(d))
 	case UserOrder:
 		return d.applyWithUser(c)
 	case Once:

@@ -92,6 +92,9 @@ const (
 // tagMissingRights needs feature level 8.
 const tagMissingRights byte = 62
 
+// tagNameCertificates needs feature level 9.
+const tagNameCertificates byte = 70
+
 // These tags identify the body of an operation.
 const (
 	tagCreateGroups byte = iota + 1
@@ -152,6 +155,9 @@ func (c *codec) command(tag byte, v Command) Command {
 			}
 			if v.Level >= protocol.Level6 {
 				c.fields(&v.ClusterName, &v.Hash)
+			}
+			if v.Level >= protocol.Level9 {
+				c.protection(&v.Protection)
 			}
 		})
 	case tagRegister, tagRegisterAt:
@@ -235,11 +241,16 @@ func (c *codec) command(tag byte, v Command) Command {
 			c.level(&v.Level, protocol.Level2)
 			c.fields(&v.Nodes)
 			c.reason(&v.By)
+			if v.Level >= protocol.Level9 {
+				c.protection(&v.Protection)
+			}
 		})
 	case tagPutUser:
-		return codeFields(v, func(v *PutUser) {
-			c.fields(&v.Name, &v.Rules, &v.BaseRevision)
-			c.reason(&v.RedactedRules)
+		return codeFields(v, c.putUser)
+	case tagNameCertificates:
+		return codeFields(v, func(v *NameCertificates) {
+			c.fields(&v.Node)
+			codeList(c, &v.Names, c.text)
 		})
 	case tagDeleteUsers:
 		return codeFields(v, func(v *DeleteUsers) { codeList(c, &v.Names, c.text) })
@@ -333,6 +344,18 @@ func codeFields[T any](v any, fields func(*T)) T {
 func (c *codec) registration(r *Registration) {
 	c.fields(&r.RandomID, &r.Name, &r.Zone, &r.Addr, &r.GossipAddr, &r.RespAddr, &r.HTTPAddr, &r.Version)
 }
+
+func (c *codec) putUser(v *PutUser) {
+	c.fields(&v.Name, &v.Rules, &v.BaseRevision)
+	c.reason(&v.RedactedRules)
+}
+
+func (c *codec) protection(p *Protection) {
+	codeList(c, &p.Nodes, c.nodeCertificate)
+	codeList(c, &p.Users, c.putUser)
+}
+
+func (c *codec) nodeCertificate(n *shardmap.NodeCertificate) { c.fields(&n.Node, &n.Name) }
 
 func (c *codec) operation(o *Operation) {
 	c.fields(&o.ID, &o.At, &o.Decision)

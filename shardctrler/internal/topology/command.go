@@ -31,6 +31,8 @@ type Init struct {
 	// ClusterName and Hash are the values of Policy. They are ignored below feature level 6.
 	ClusterName string
 	Hash        shardmap.Hash
+	// Protection is ignored below feature level 9.
+	Protection Protection
 }
 
 // Register adds a node and gives it an ID. A node whose random ID is known keeps its ID, and its addresses are

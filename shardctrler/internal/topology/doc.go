@@ -137,9 +137,10 @@
 //	17 AdoptGroup   group u, epoch u, member*
 //	18 RemakeShard  shard u
 //	19 StallMove    move u, stalled b
-//	20 RaiseLevel   level u, prepared node u*, by t
+//	20 RaiseLevel   level u, prepared node u*, by t. From level 9 on, then protection
 //	21 Register     highest level of the node u, then as 2; from level 2 on
-//	22 Init         level u, then as 1; for a cluster that begins with level 2 or higher. From level 4 on, then auto groups b
+//	22 Init         level u, then as 1; for a cluster that begins with level 2 or higher. From level 4 on, then auto groups b.
+//	                From level 6 on, then cluster name t and hash. From level 9 on, then protection
 //	23 PutUser      name t, rules t, base revision u, redacted rules t; this and the following from level 3 on
 //	24 DeleteUsers  name t*
 //	25 SetEnforced  on b
@@ -169,8 +170,10 @@
 //	60 UserOrder    host t, then as 26; likewise
 //	61 RecordClears clear*; likewise
 //	62 MissingRights users b, enforcement b; from level 8 on
+//	70 NameCertificates node u, name t*; from level 9 on
 //
 //	registration  random id t, name t, zone t, addr t, gossip t, resp t, http t, version t
+//	protection    (node u, name t)*, (the fields of 23)*
 //	pass          group u, began i, next t, bytes i
 //	finding       number u, time i, kind t, node u, group u, text t
 //	clear         user t, host t, kind t, database u, etcd t, prefix t, start t, end t, truncated b, id i, before i, last i
@@ -230,5 +233,6 @@
 //	'y' node       speed: the fields of SetSpeed, since i, count u, group u*, (group u, learner u)*; from level 7 on
 //	'b' node       maintenance: id u, until i; from level 7 on
 //	'i' 0          earlier pins: (shard u, group u)*; from level 7 on
+//	'C' 0          certificates: (node u, name t)*, digest of a deleted user u*; from level 9 on
 //	'z' 0          zones arrive until i; from level 7 on
 package topology

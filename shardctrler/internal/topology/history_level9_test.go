@@ -1,4 +1,39 @@
 package topology
 
+import "github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+
 // drawLevel9 adds the commands of release 0.9.0.
-func drawLevel9(_ *history, c Command) Command { return c }
+func drawLevel9(h *history, c Command) Command {
+	switch c := c.(type) {
+	case Init:
+		c.Protection = drawProtection(h)
+		return c
+	case RaiseLevel:
+		c.Protection = drawProtection(h)
+		return c
+	}
+	if len(h.state.Nodes) == 0 {
+		return c
+	}
+	switch h.intN(100) {
+	case 0, 1:
+		names := []string{drawCommonName(h), drawCommonName(h)}
+		return NameCertificates{Node: pick(h, h.state.Nodes).ID, Names: names[:h.intN(3)]}
+	case 2:
+		return h.asOrder(PutUser{Name: drawCommonName(h), Rules: "on"})
+	case 3:
+		return h.asOrder(DeleteUsers{Names: []string{drawCommonName(h)}})
+	}
+	return c
+}
+
+func drawCommonName(h *history) string {
+	return pick(h, []string{"", "default", "n1", "n2", "n3", "n4", "ops"})
+}
+
+func drawProtection(h *history) Protection {
+	if h.intN(3) == 0 {
+		return Protection{}
+	}
+	return Protection{Nodes: []shardmap.NodeCertificate{{Node: 1, Name: drawCommonName(h)}}, Users: []PutUser{{Name: "ops", Rules: "on", RedactedRules: "on"}}}
+}

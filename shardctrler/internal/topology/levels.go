@@ -27,6 +27,8 @@ type RaiseLevel struct {
 	Nodes []raft.NodeID
 	// The field By says who asked for the upgrade and why. It appears in the event.
 	By string
+	// Protection is ignored unless the cluster reaches feature level 9 with this command.
+	Protection Protection
 }
 
 func (RaiseLevel) tag() byte { return tagRaiseLevel }
@@ -41,6 +43,10 @@ func (d *draft) raiseLevel(c RaiseLevel) error {
 		}
 	}
 	previousLevel := d.FeatureLevel()
+	reachesLevel9 := previousLevel < protocol.Level9 && c.Level >= protocol.Level9
+	if err := c.Protection.check(&d.State); reachesLevel9 && err != nil {
+		return err
+	}
 	d.setLevel(c.Level)
 	if previousLevel < protocol.Level7 && d.Has(protocol.Level7) {
 		earlierPinsOfMoves(&d.State).store(d)
@@ -52,6 +58,9 @@ func (d *draft) raiseLevel(c RaiseLevel) error {
 		d.addConfig("the config group was recovered from before its first config: each shard belongs where it is", Owners(&d.State), nil)
 	}
 	d.addEvent("raise-level", "cluster", fmt.Sprintf("from feature level %d to %d, by %s; prepared nodes: %s", previousLevel, c.Level, c.By, IDsText(c.Nodes)))
+	if reachesLevel9 {
+		c.Protection.applyTo(d)
+	}
 	return nil
 }
 

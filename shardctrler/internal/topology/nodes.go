@@ -37,6 +37,9 @@ func (d *draft) init(c Init) (Registered, error) {
 	})
 	d.addEvent("init", "cluster", fmt.Sprintf("an operator asked node 1 (%s) for %d shards in %d groups of %d replicas",
 		c.First.Name, c.Shards, c.Groups, c.Replicas))
+	if d.Has(protocol.Level9) {
+		c.Protection.applyTo(d)
+	}
 	return Registered{ClusterID: d.ClusterID, Node: d.LastNode}, nil
 }
 
@@ -57,6 +60,9 @@ func (c Init) Check() error {
 	// GroupsMax includes the config group.
 	if limit := min(c.Shards, GroupsMax-1); c.Groups == 0 || c.Groups > limit {
 		return Invalidf("%d groups for %d shards: want 1 to %d", c.Groups, c.Shards, limit)
+	}
+	if err := c.Protection.check(new(State)); err != nil {
+		return err
 	}
 	return c.First.Check()
 }
@@ -291,6 +297,7 @@ func markRemoved(d *draft, n Node) {
 	removeIfPresent(d, &d.Failures, n.ID)
 	removeIfPresent(d, &d.Journals, n.ID)
 	endMaintenance(d, n.ID, "the node is removed")
+	replaceCertificates(d, n.ID, nil)
 }
 
 // checkQuorumsWithout refuses to remove a node if a group would have no majority without it.

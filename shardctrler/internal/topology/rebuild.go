@@ -42,7 +42,7 @@ func Rebuild(w RecordWriter, m *shardmap.Map, index raft.Index, now int64) error
 	const reason = "the config group was unreadable, and was rebuilt from a shard map"
 	put(d, &d.Configs, Config{Num: m.Config, Created: now, Reason: reason, Owners: Owners(&d.State)})
 	d.addEvent("rebuild-config", "cluster", reason)
-	for _, kind := range []recordKind{recordSettings, recordLost, recordAccess, recordHolds} {
+	for _, kind := range []recordKind{recordSettings, recordLost, recordAccess, recordCertificates, recordHolds} {
 		d.touched[recordKey{kind: kind}] = true
 	}
 	for key := range d.touched {
@@ -80,6 +80,7 @@ func (d *draft) rebuildGroups(groups []shardmap.Group) {
 // rebuildUsers limits the revisions to the applied index, because the map may be newer than the log.
 func (d *draft) rebuildUsers(a shardmap.Access) {
 	d.Access = Access{Revision: min(a.Revision, uint64(d.Applied)), Enforced: a.Enforced}
+	d.certificates = a.Certificates
 	for i, u := range a.Users {
 		u.Revision = min(u.Revision, uint64(d.Applied))
 		put(d, &d.Users, User{ID: uint64(i + 1), User: u})

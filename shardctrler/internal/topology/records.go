@@ -51,6 +51,8 @@ const (
 	recordEarlierPins recordKind = 'i'
 	recordZoneArrival recordKind = 'z'
 	recordMaintenance recordKind = 'b'
+	// The following kind needs feature level 9.
+	recordCertificates recordKind = 'C'
 )
 
 // shardsPerPage keeps a page at about a kilobyte. Each move of a shard rewrites the whole page.
@@ -174,6 +176,10 @@ func (c *codec) record(s *State, k recordKey) bool {
 			c.fields(&missing.Users, &missing.Enforcement)
 		}
 		return s.Access.Revision != 0 || s.Access.missing != MissingRights{}
+	case recordCertificates:
+		codeList(c, &s.certificates.Nodes, c.nodeCertificate)
+		c.fields(&s.certificates.FormerUsers)
+		return len(s.certificates.Nodes)+len(s.certificates.FormerUsers) > 0
 	case recordReceipt:
 		return codeElement(c, &s.Receipts, k, c.receipt)
 	case recordFailures:

@@ -83,6 +83,8 @@ type State struct {
 	// Users is sorted by ID.
 	Users  []User
 	Access Access
+	// certificates is empty below feature level 9.
+	certificates shardmap.Certificates
 	// Receipts holds the receipts of the latest orders, sorted by number, without gaps.
 	Receipts []Receipt
 	// speeds has a record for each node that has ever been slow or distant and is not removed, sorted by node.

@@ -108,7 +108,7 @@ func (s *State) User(name string) (User, bool) {
 }
 
 func (s *State) access() shardmap.Access {
-	a := shardmap.Access{Revision: s.Access.Revision, Enforced: s.Access.Enforced}
+	a := shardmap.Access{Revision: s.Access.Revision, Enforced: s.Access.Enforced, Certificates: s.certificates}
 	for _, u := range s.Users {
 		a.Users = append(a.Users, u.User)
 	}
@@ -127,12 +127,10 @@ func (d *draft) putUser(c PutUser) error {
 	if u.Revision != c.BaseRevision || wasJustChanged {
 		return ErrUserChanged
 	}
-	size := len(c.Name) + len(c.Rules)
-	for i := range d.Users {
-		if d.Users[i].ID != u.ID {
-			size += len(d.Users[i].Name) + len(d.Users[i].Rules)
-		}
+	if err := checkNameIsNoNode(&d.State, c.Name); err != nil {
+		return err
 	}
+	size := usersBytes(&d.State) + len(c.Name) + len(c.Rules) - len(u.Name) - len(u.Rules)
 	switch {
 	case len(c.Rules) > limits.UserBytesMax:
 		return Invalidf("the rules of the user would have %d bytes: the limit is %d", len(c.Rules), limits.UserBytesMax)
@@ -152,11 +150,22 @@ func (d *draft) putUser(c PutUser) error {
 	return nil
 }
 
+// usersBytes returns the size to which limits.UsersBytesMax applies.
+func usersBytes(s *State) (size int) {
+	for i := range s.Users {
+		size += len(s.Users[i].Name) + len(s.Users[i].Rules)
+	}
+	return size
+}
+
 func (d *draft) deleteUsers(c DeleteUsers) (deleted int) {
 	for _, name := range c.Names {
 		if u, exists := d.User(name); exists {
 			remove(d, &d.Users, u.ID)
 			d.accessChanged("delete-user", "user "+name, "the user is deleted")
+			if d.Has(protocol.Level9) {
+				addFormerUser(d, name)
+			}
 			deleted++
 		}
 	}
@@ -177,10 +186,15 @@ func (d *draft) enforce(c SetEnforced) {
 }
 
 func (d *draft) accessChanged(kind, subject, reason string) {
+	touchAccess(d)
+	d.addEvent(kind, subject, reason)
+}
+
+// touchAccess gives the users a new revision, so that the nodes receive them.
+func touchAccess(d *draft) {
 	d.Access.Revision = uint64(d.Applied)
 	d.touched[recordKey{kind: recordAccess}] = true
 	d.mapChanged()
-	d.addEvent(kind, subject, reason)
 }
 
 func (c MissingRights) applyTo(d *draft) error {

@@ -179,7 +179,7 @@ func finishUpgrade(ctx context.Context, out io.Writer, cluster *admin.Client) {
 		return
 	}
 	if err == nil {
-		_, err = cluster.FinishUpgrade(ctx, upgradeTimeout, func([]string) {})
+		_, err = cluster.FinishUpgrade(ctx, admin.FinishOptions{Timeout: upgradeTimeout})
 	}
 	switch {
 	case ctx.Err() != nil:

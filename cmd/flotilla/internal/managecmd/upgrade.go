@@ -12,6 +12,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -40,7 +41,7 @@ them.`,
 }
 
 func newUpgradeFinishCommand(g *cli.Globals) *cobra.Command {
-	var timeout time.Duration
+	var o admin.FinishOptions
 	command := &cobra.Command{
 		Use:   "finish",
 		Short: "Let the cluster use the new formats and features. This cannot be undone",
@@ -52,13 +53,17 @@ All nodes must run and support the level. If one is down or too old, the command
 names it and changes nothing: start it, upgrade it, or remove it from the
 cluster.
 
+With TLS, feature level 9 enforces rights. So the command also names the clients
+of the last seven days that this would lock out, and then changes nothing. Create
+users for them, or pass --adopt-clients.
+
 The command returns when all groups have the new level, which usually takes less
 than a second. It can be repeated at any time. If there is nothing to finish, it
 says so and succeeds.`,
 		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			if timeout <= 0 {
-				return cli.Usagef("--timeout %v: want more than 0", timeout)
+			if o.Timeout <= 0 {
+				return cli.Usagef("--timeout %v: want more than 0", o.Timeout)
 			}
 			before, err := g.Cluster.UpgradeStatus(c.Context())
 			if err != nil {
@@ -69,8 +74,19 @@ says so and succeeds.`,
 				return nil
 			}
 			progressBar := cli.NewBar(c.ErrOrStderr())
-			after, err := g.Cluster.FinishUpgrade(c.Context(), timeout, progressBar.Show)
+			var accessChanges []string
+			o.OnStatus = func(s *flotillav1.UpgradeStatus) {
+				accessChanges = append(accessChanges, s.AccessChanges...)
+				if s.Level >= s.Next && len(s.WaitingFor) == 0 {
+					return
+				}
+				progressBar.Show(s.WaitingFor)
+			}
+			after, err := g.Cluster.FinishUpgrade(c.Context(), o)
 			progressBar.Clear()
+			for _, change := range accessChanges {
+				fmt.Fprintln(c.OutOrStdout(), report.Printable(change))
+			}
 			if err != nil {
 				return err
 			}
@@ -79,7 +95,9 @@ says so and succeeds.`,
 			return nil
 		},
 	}
-	command.Flags().DurationVar(&timeout, "timeout", time.Minute, "how long to wait for nodes that are just starting, and for groups")
+	command.Flags().DurationVar(&o.Timeout, "timeout", time.Minute, "how long to wait for nodes that are just starting, and for groups")
+	command.Flags().BoolVar(&o.AdoptClients, "adopt-clients", false, "create a user for each recent client's certificate that has none, with the rights that it has now")
+	command.Flags().BoolVar(&o.Force, "force", false, "finish even if that locks out recent clients")
 	return command
 }
 

@@ -32,8 +32,8 @@ rules for keys with "flotilla explain access". -o json lists all recorded client
 and all refusals that the nodes remember.`,
 	}, getAccess, func(a AccessJSON) AccessJSON { return a }, printAccess)
 	return cli.NewParentCommand("access", "Check and enforce the rights of clients",
-		`The rules of a user apply as soon as it exists. Until rights are enforced, a
-certificate without a user may still do everything.`,
+		`A cluster with TLS enforces rights: a certificate must be that of a node or a user.
+If that is turned off, a certificate without a user may do everything.`,
 		status, cli.AsOrder(g, newEnforceCommand(g), untilConfirmed), cli.AsOrder(g, newDismissCommand(g), cli.AlwaysWaits))
 }
 
@@ -199,7 +199,8 @@ func newEnforceCommand(g *cli.Globals) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "enforce",
 		Short: "Refuse certificates that belong to no node and no user",
-		Long: `Enforce rights. This needs TLS. From then on:
+		Long: `Enforce rights again after --off, or before the upgrade from 0.8.0 is finished.
+This needs TLS. From then on:
   - a certificate must be that of a node or a user;
   - Redis clients cannot use default without a password, unless you have changed
     that user and left it the rule nopass;

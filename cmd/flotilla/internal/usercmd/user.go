@@ -116,10 +116,8 @@ func newUserDeleteCommand(g *cli.Globals) *cobra.Command {
 		Use:   "delete NAME...",
 		Short: "Delete users, and disconnect their clients",
 		Long: `Delete users, and disconnect their clients. The exit code is 1 if one of them does
-not exist; the others are deleted.
-
-Until "flotilla access enforce" has run, a certificate without a user may do
-everything. To lock one out before that, run "flotilla user set NAME off".`,
+not exist; the others are deleted. No node can use the name of a deleted user in
+its certificate.`,
 		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			return deleteUsers(c.Context(), g, c.OutOrStdout(), c.ErrOrStderr(), slices.Compact(slices.Sorted(slices.Values(args))))

@@ -162,9 +162,13 @@ func (b backend[N]) Init(shape cluster.Shape) {
 	defer cancel()
 	shards, replicas, groups := cmp.Or(shape.Shards, shardsDefault), cmp.Or(shape.Replicas, min(replicasDefault, len(b.Nodes))), cmp.Or(shape.Groups, groupsDefault)
 	var err error
-	if shape.Hash == "slots" {
+	switch {
+	case shape.Hash == "slots":
 		_, err = b.ClusterClient(0).Init(ctx, &flotillav1.InitRequest{SlotShards: uint32(shards), Replicas: uint32(replicas), Groups: uint32(groups)})
-	} else {
+	case b.TLS != nil:
+		// The harness gets its user by calling with its certificate.
+		_, err = b.ClusterClient(0).Init(ctx, &flotillav1.InitRequest{Shards: uint32(shards), Replicas: uint32(replicas), Groups: uint32(groups)})
+	default:
 		err = b.Node(0).Init(ctx, shards, replicas, groups)
 	}
 	if err != nil {

@@ -1,0 +1,41 @@
+package guard
+
+import (
+	"slices"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+)
+
+// ClientsWithoutUser returns the recent clients that this node serves although they have not shown to be a user. Feature
+// level 9 refuses them, unless they have the certificate of a node. It returns none once the cluster has that level.
+func (g *Guard) ClientsWithoutUser() (all []*flotillav1.SeenClient) {
+	if m := g.options.Users.Map(); m == nil || m.Level >= protocol.Level9 {
+		return nil
+	}
+	t := g.options.Users.Table()
+	seen := g.lenient.snapshot().Clients
+	if !t.Enforced {
+		seen = append(seen, g.clients.snapshot().Clients...)
+	}
+	slices.SortFunc(seen, func(a, b client) int { return b.Last.Compare(a.Last) })
+	// The leader collects the lists of all nodes, so a certificate is listed only with its latest host.
+	isListed := make(map[clientKey]bool)
+	for _, c := range seen {
+		key := c.clientKey
+		key.Host = ""
+		if !isListed[key] && g.isServedWithoutUser(t, c) {
+			isListed[key] = true
+			all = append(all, c.toWire())
+		}
+	}
+	return all
+}
+
+func (g *Guard) isServedWithoutUser(t *access.Table, c client) bool {
+	if u := t.User(c.Name); !g.options.HasTLS || (u != nil && u.Revision != 0) {
+		return false
+	}
+	return c.Door != portRedis || g.options.RedisPasswords.Accepts(t, t.User(access.Default), access.Password{})
+}
