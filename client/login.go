@@ -1,17 +1,12 @@
 package client
 
 import (
-	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"slices"
 
-	"google.golang.org/grpc"
-
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/reach"
-	"github.com/flotilla-kv/flotilla/internal/base/wire"
 )
 
 // passwordBytesMax keeps the metadata of a call within what gRPC accepts.
@@ -35,23 +30,7 @@ func (o *Options) addLogin() error {
 			limits.UserNameBytesMax, passwordBytesMax)
 	}
 	withLogin := *dialer
-	perRPC := login{cmp.Or(o.User, "default"), o.Password}
-	withLogin.Options = append(slices.Clip(withLogin.Options), grpc.WithPerRPCCredentials(perRPC))
+	withLogin.Options = append(slices.Clip(withLogin.Options), reach.WithLogin(o.User, o.Password))
 	o.Dialer = &withLogin
 	return nil
 }
-
-// login implements credentials.PerRPCCredentials.
-type login struct{ user, password string }
-
-func (l login) GetRequestMetadata(ctx context.Context, _ ...string) (map[string]string, error) {
-	if reach.IsProbe(ctx) {
-		// A probe checks which node listens at an address. The server there may not belong to the cluster, so the probe
-		// omits the password. It keeps the user name, because a node charges a connection to the user of its first call.
-		l.password = ""
-	}
-	return map[string]string{wire.LoginUser: l.user, wire.LoginPassword: l.password}, nil
-}
-
-// RequireTransportSecurity allows logins without TLS, as the Redis port does.
-func (login) RequireTransportSecurity() bool { return false }

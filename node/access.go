@@ -8,6 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/node/internal/guard"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -30,7 +31,7 @@ func (n *Node) watchTLSFiles(ctx context.Context) {
 
 // registerCertificates makes the other nodes accept this node's certificates with the given common names.
 func (n *Node) registerCertificates(ctx context.Context, names []string) error {
-	revision, err := n.ctrl.RegisterCertificates(ctx, names)
+	revision, err := shardctrler.CertificatesOf(n.ctrl).Register(ctx, names)
 	if revision != 0 {
 		n.servers.guard.AwaitConfirmations(ctx, revision)
 	}

@@ -42,6 +42,11 @@ func TestACertificateCannotEscapeToAUserWithoutAPassword(t *testing.T) {
 		s.change(setUser("late", "on %R~* +@read +acl|whoami"))
 		s.expect(implicit, "ACL WHOAMI", "late", "GET other", "x", "SET other y", "NOPERM")
 		s.expect(explicit, "SET other y", replyClosed)
+
+		s.change(enforce(true))
+		s.change(setUser("default", "-flushall"))
+		s.change(deleteUser("late"))
+		s.expect(s.redis(n.Addresses().RESP, s.certOf("late")), "SET other y", "NOAUTH", "AUTH open anything", "WRONGPASS")
 	})
 }
 

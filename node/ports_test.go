@@ -290,8 +290,13 @@ func TestEveryRPCWithoutTLS(t *testing.T) {
 			t.Errorf("enforcing rights without TLS: got %v, want FailedPrecondition", err)
 		}
 		for name, rules := range usualUsers {
-			s.change(setUser("default", "reset "+rules))
+			s.change(setUser("default", "reset nopass "+rules))
 			s.callAll(n, "default with the rules of "+name, caller, name == "admin", func(r rpc) bool { return name == "admin" || hasWord(r.allowed, name) })
+			s.callAll(n, "a node", node, true /* isNode */, allowAll)
+		}
+		for _, rules := range []string{">admin-pw", "resetpass"} {
+			s.change(setUser("default", "reset on ~* &* +@all "+rules))
+			s.callAll(n, "default without its password", caller, false /* isNode */, func(r rpc) bool { return hasWord(r.allowed, "operator") })
 			s.callAll(n, "a node", node, true /* isNode */, allowAll)
 		}
 	})

@@ -33,10 +33,15 @@ func (c *conn) accepts(t *access.Table, u *access.User, creds credentials) bool 
 	return c.server.passwords.Accepts(t, u, creds.password)
 }
 
-// isConfinedByCertificate reports whether the client would escape the rules of its certificate's user by becoming u.
+// isConfinedByCertificate reports whether the client would escape the rules of its certificate's user by becoming u,
+// or the deletion of that user.
 func (c *conn) isConfinedByCertificate(t *access.Table, u *access.User) bool {
-	own := t.UserOfCertificate(c.certificate())
-	if own == nil || own.Name == u.Name {
+	certificate := c.certificate()
+	own := t.UserOfCertificate(certificate)
+	if own == nil {
+		return certificate != nil && t.Enforced && t.WasUser(certificate.Subject.CommonName) && !t.NamesNode(certificate)
+	}
+	if own.Name == u.Name {
 		return false
 	}
 	return !own.On || !own.Unrestricted()

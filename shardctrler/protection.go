@@ -1,6 +1,7 @@
 package shardctrler
 
 import (
+	"cmp"
 	"crypto/x509"
 	"fmt"
 	"maps"
@@ -13,8 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A cluster with TLS enforces rights when it reaches feature level 9. This file decides which users it gets at that
-// moment, and which clients hold it up. A certificate that is valid for a server never gets a user this way: it may be
+// At feature level 9, a cluster with TLS enforces rights, and one without demands the password of the user "default". This
+// file decides which users a cluster gets at that moment, and which clients hold it up. A certificate that is valid for a server never gets a user this way: it may be
 // meant for a node, which could then never join.
 
 // clientsNamedMax limits the clients that a response lists.
@@ -82,17 +83,37 @@ func reviewAccess(s *topology.State, nodes []*surveyedNode, o UpgradeOrder) (r a
 		}
 		seen = append(seen, n.response.GetClients()...)
 	}
-	deletions := topology.Deletions(s)
-	for _, c := range certificatesOf(seen) {
-		c.hasNodeName = nodeNames[c.name]
-		c.deletedAt, c.wasDeleted = deletions[c.name]
-		r.reviewCertificate(s, c, o)
+	if len(nodeNames) == 0 {
+		r.reviewWithoutTLS(seen, o)
+	} else {
+		deletions := topology.Deletions(s)
+		for _, c := range certificatesOf(seen) {
+			c.hasNodeName = nodeNames[c.name]
+			c.deletedAt, c.wasDeleted = deletions[c.name]
+			r.reviewCertificate(s, c, o)
+		}
 	}
 	r.obstacles, r.changes = withoutSurplus(r.obstacles), withoutSurplus(r.changes)
 	if len(nodeNames) > 0 && !s.Access.Enforced {
 		r.changes = append(r.changes, "rights are now enforced: a certificate must be that of a node or a user, and the web page needs a password")
 	}
 	return r
+}
+
+// reviewWithoutTLS reviews the clients that have not sent the password of the user "default". Only their hosts are known.
+func (r *accessReview) reviewWithoutTLS(seen []*flotillav1.SeenClient, o UpgradeOrder) {
+	slices.SortFunc(seen, func(a, b *flotillav1.SeenClient) int {
+		return cmp.Or(cmp.Compare(a.Host, b.Host), cmp.Compare(b.LastMs, a.LastMs))
+	})
+	for _, c := range slices.CompactFunc(seen, func(a, b *flotillav1.SeenClient) bool { return a.Host == b.Host }) {
+		client := fmt.Sprintf("a Go client or command (%s)", lastSeen(c))
+		if o.Force {
+			r.changes = append(r.changes, client+" now needs the password of the user default")
+		} else {
+			r.obstacles = append(r.obstacles, client+": it has not sent the password of the user default. "+
+				"Give it Options.Password or --login-password-file, and then pass --force")
+		}
+	}
 }
 
 func withoutSurplus(lines []string) []string {

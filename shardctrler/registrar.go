@@ -191,7 +191,7 @@ func (c *Controller) registerOnce(ctx context.Context, addr string) error {
 		return ctx.Err()
 	}
 	id := c.identity()
-	request := c.registerRequest(id, c.options.CertificateNames())
+	request := registerRequest(&c.options, id, c.options.CertificateNames())
 	if id.Node != 0 {
 		answer, err := c.Register(ctx, request)
 		if err != nil {
@@ -217,8 +217,8 @@ func (c *Controller) registerOnce(ctx context.Context, addr string) error {
 }
 
 // registerRequest returns this node's registration.
-func (c *Controller) registerRequest(id Identity, certificateNames []string) *flotillav1.RegisterRequest {
-	request := registrationToWire(id, c.options.Registration, c.options.Levels.Range())
+func registerRequest(o *Options, id Identity, certificateNames []string) *flotillav1.RegisterRequest {
+	request := registrationToWire(id, o.Registration, o.Levels.Range())
 	request.CertificateNames = toBytes(certificateNames)
 	return request
 }
@@ -238,7 +238,7 @@ func (c *Controller) dialPeer(addr string) (grpc.ClientConnInterface, error) {
 // RegisterAgain registers this node again and reports whether the config group knows it. An error means that the
 // config group did not respond.
 func (c *Controller) RegisterAgain(ctx context.Context) (known bool, err error) {
-	_, err = c.Register(ctx, c.registerRequest(c.identity(), c.options.CertificateNames()))
+	_, err = c.Register(ctx, registerRequest(&c.options, c.identity(), c.options.CertificateNames()))
 	if err != nil && isRefusal(err) {
 		return false, nil
 	}
@@ -252,7 +252,7 @@ func saysRemoved(err error) bool {
 
 // IsRemoved asks the config group whether an operator has removed this node.
 func (c *Controller) IsRemoved(ctx context.Context) (bool, error) {
-	_, err := c.Register(ctx, c.registerRequest(c.identity(), c.options.CertificateNames()))
+	_, err := c.Register(ctx, registerRequest(&c.options, c.identity(), c.options.CertificateNames()))
 	if err == nil || isRefusal(err) {
 		return saysRemoved(err), nil
 	}

@@ -227,7 +227,7 @@ func (c *Controller) registerHere(ctx context.Context, command topology.Register
 				return nil, err
 			}
 		}
-		return c.completeRegistration(ctx, lead.machine, n.ID, names)
+		return CertificatesOf(c).completeRegistration(ctx, lead.machine, n.ID, names)
 	}
 	if clustername.Differ(r.ClusterName, s.Policy.ClusterName) {
 		return nil, topology.Invalidf("the cluster has the name %q, but --cluster-name is %.140q: correct it or --join", s.Policy.ClusterName, r.ClusterName)
@@ -248,7 +248,7 @@ func (c *Controller) registerHere(ctx context.Context, command topology.Register
 	if !ok {
 		return nil, fmt.Errorf("unexpected answer %T to a registration", answer)
 	}
-	return c.completeRegistration(ctx, lead.machine, registered.Node, names)
+	return CertificatesOf(c).completeRegistration(ctx, lead.machine, registered.Node, names)
 }
 
 func registerResponse(s *topology.State, node raft.NodeID) *flotillav1.RegisterResponse {

@@ -63,7 +63,8 @@ func execute(ctx context.Context, root *cobra.Command, args []string, stdin io.R
 		return exitUsage
 	}
 	if admin.IsDenied(err) {
-		text += " (" + cli.DeniedAdvice(root.Flag("tls-cert").Value.String() != "") + ")"
+		isSet := func(flag string) bool { return root.Flag(flag).Value.String() != "" }
+		text += " (" + cli.DeniedAdvice(isSet("tls-cert"), isSet("login") || isSet("login-password-file")) + ")"
 	}
 	fmt.Fprintf(stderr, "flotilla: %s\n", text)
 	return exitFailed
@@ -96,6 +97,7 @@ once.`,
 	}
 	root.PersistentFlags().StringVar(&g.Cluster.Server, "server", serverDefault(), "gRPC addresses of nodes, `HOST:PORT[,...]`; the first that responds is used (env FLOTILLA_SERVER)")
 	cli.AddTLSFlags(root.PersistentFlags(), &g.Cluster.TLS)
+	g.Cluster.Login = cli.AddLoginFlags(root.PersistentFlags())
 	root.SetFlagErrorFunc(cli.FlagError)
 	add := func(id, title string, commands ...*cobra.Command) {
 		root.AddGroup(&cobra.Group{ID: id, Title: title})

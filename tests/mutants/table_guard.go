@@ -364,5 +364,53 @@ func guardMutants() []*mutant {
 			changes: in("shardctrler/mapsource.go", "\tm.Access = current.Access\n", ""),
 			killers: by(node, "TestARemovedNodeLosesItsRights"),
 		},
+		{
+			name:    "guard-nopass-frees-a-certificate",
+			breaks:  "a restricted certificate cannot become a user without a password",
+			changes: in("resp/review.go", "return !own.On || !own.Unrestricted()", "return false"),
+			killers: by(node, "TestACertificateCannotEscapeToAUserWithoutAPassword"),
+		},
+		{
+			name:    "guard-expired-client-stays",
+			breaks:  "a client's connection ends with its certificate",
+			changes: in("internal/base/tlsfiles/peers.go", "if p.kind == peerServer || p.isTrusted(s, now) {", "if true {"),
+			killers: by(node, "TestClientsLoseTheirConnectionsWithTheirTrust"),
+		},
+		{
+			name:    "guard-expiry-cuts-links",
+			breaks:  "an expiry stops no cluster",
+			changes: in("internal/base/tlsfiles/peers.go", "return p.kind == peerClient || !isNode(p.chains[0][0])", "return true"),
+			killers: by(node, "TestClientsLoseTheirConnectionsWithTheirTrust"),
+		},
+		{
+			name:    "guard-metrics-name-users",
+			breaks:  "anonymous scrapes of a protected cluster name no user",
+			changes: in("node/internal/guard/page.go", "return refusal == nil", "return refusal == nil || true"),
+			killers: by(node, "TestMetricsNameUsersOnlyToVisitorsOfThePage"),
+		},
+		{
+			name:    "guard-new-cluster-is-open",
+			breaks:  "a new cluster with TLS enforces rights",
+			changes: in("shardctrler/internal/topology/certificates.go", "if len(d.certificates.Nodes) == 0 {", "if false {"),
+			killers: by(node, "TestANewClusterWithTLSEnforcesRights"),
+		},
+		{
+			name:    "guard-host-makes-a-node",
+			breaks:  "only registered names are nodes",
+			changes: in("node/internal/guard/caller.go", "m.Level >= protocol.Level9 && !c.hasNameOfNode(t)", "false"),
+			killers: by(node, "TestAUsersCertificateIsNeverANodes"),
+		},
+		{
+			name:    "guard-new-names-stop-the-cluster",
+			breaks:  "all nodes can restart with new names",
+			changes: in("node/internal/guard/caller.go", "&& !c.guard.options.HasConfigQuorum()", "&& false"),
+			killers: by(node, "TestNodesChangeTheNamesOfTheirCertificates"),
+		},
+		{
+			name:    "guard-default-needs-no-password",
+			breaks:  "without TLS, the gRPC port demands the password of default",
+			changes: in("node/internal/guard/caller.go", "c.certificate == nil && c.guard.options.RedisPasswords.Protect(u):", "false:"),
+			killers: by(node, "TestEveryRPCWithoutTLS"),
+		},
 	}
 }

@@ -41,8 +41,9 @@ type mixedCluster struct {
 	builds map[int]build
 }
 
-// newCluster starts one node for each build, and initializes the cluster with the first build's command.
-func newCluster(t testing.TB, builds []build, shape cluster.Shape) *mixedCluster {
+// newCluster starts one node for each build, and initializes the cluster with the first build's command. The functions
+// prepare may change the cluster before its nodes start.
+func newCluster(t testing.TB, builds []build, shape cluster.Shape, prepare ...func(*mixedCluster)) *mixedCluster {
 	t.Helper()
 	c := &mixedCluster{Cluster: processes.New(t, len(builds)), t: t, builds: make(map[int]build)}
 	c.Adjust = func(i int, line []string) []string {
@@ -51,6 +52,9 @@ func newCluster(t testing.TB, builds []build, shape cluster.Shape) *mixedCluster
 			line = append(line, "--etcd-listen", c.Etcd(i))
 		}
 		return line
+	}
+	for _, f := range prepare {
+		f(c)
 	}
 	for i, b := range builds {
 		c.Nodes[i].Zone = zoneOf(i) // with zones, reads go to followers of either build

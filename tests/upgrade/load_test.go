@@ -64,6 +64,7 @@ func (c *mixedCluster) checkLoad(load *processes.Process) {
 // restarts, because a real client would have to connect to another node.
 type redisLoad struct {
 	counters []*redisCounter
+	connect  func(i int) *redis.Client
 	running  sync.WaitGroup
 	stop     context.CancelFunc
 }
@@ -78,11 +79,14 @@ type redisCounter struct {
 	longestWait time.Duration
 }
 
-func (c *mixedCluster) startRedisLoad() *redisLoad {
+func (c *mixedCluster) startRedisLoad() *redisLoad { return c.startRedisLoadWith(c.Redis) }
+
+// startRedisLoadWith is like startRedisLoad. The function connect returns the client of a node.
+func (c *mixedCluster) startRedisLoadWith(connect func(i int) *redis.Client) *redisLoad {
 	ctx, stop := context.WithCancel(c.t.Context())
-	l := &redisLoad{stop: stop}
+	l := &redisLoad{connect: connect, stop: stop}
 	for i, n := range c.Nodes {
-		counter := &redisCounter{client: c.Redis(i)}
+		counter := &redisCounter{client: connect(i)}
 		l.counters = append(l.counters, counter)
 		l.running.Go(func() {
 			for tick := time.NewTicker(10 * time.Millisecond); ctx.Err() == nil; <-tick.C {

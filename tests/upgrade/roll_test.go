@@ -69,6 +69,8 @@ func (r *rollingUpgrade) replace(i int, b build) {
 	r.redisLoad.counters[i].mu.Lock()
 	defer r.redisLoad.counters[i].mu.Unlock()
 	r.restart(i, b)
+	// With TLS, go-redis would notice only at its next command that the node has closed the old connection.
+	r.redisLoad.counters[i].client = r.redisLoad.connect(i)
 }
 
 // finish finishes the upgrade, and creates a user if there is none yet.

@@ -23,6 +23,11 @@ func NodeOfSubject(subject string) (id uint64) {
 // IsUserSubject reports whether an event is about a user.
 func IsUserSubject(subject string) bool { return strings.HasPrefix(subject, "user ") }
 
+// DeletedUser returns the user whose deletion an event records, if it records one.
+func DeletedUser(kind, subject string) (name string, isDeletion bool) {
+	return strings.TrimPrefix(subject, "user "), kind == "delete-user"
+}
+
 // HasRules reports whether the reasons of a kind of event are the rules of a user, which contain patterns of keys.
 func HasRules(kind string) bool { return kind == "set-user" }
 

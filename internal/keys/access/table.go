@@ -105,6 +105,9 @@ func (g NodePasswords) AreRequiredFor(u *User) bool {
 	return u.Name == Default && u.NoPass && len(g) > 0
 }
 
+// Protect reports whether u is on, and accepts only certain passwords, or none at all.
+func (g NodePasswords) Protect(u *User) bool { return u.On && (!u.NoPass || g.AreRequiredFor(u)) }
+
 // Accepts is like Table.Accepts, but takes the node's passwords into account.
 func (g NodePasswords) Accepts(t *Table, u *User, p Password) bool {
 	if u != nil && u.On && g.AreRequiredFor(u) {

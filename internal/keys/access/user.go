@@ -85,6 +85,13 @@ func FailedLogin(name string) *User {
 	return u
 }
 
+// MissingPassword is like Nobody, for a caller without TLS that has not sent the password of Default.
+func MissingPassword() *User {
+	u := Nobody(Default)
+	u.whyOff = `user "default" needs its password: set Options.Password in a Go client, or pass --login-password-file to a command`
+	return u
+}
+
 // UnknownCertificate is like Nobody, for a certificate that has no user.
 func UnknownCertificate(name string) *User {
 	u := Nobody(name)

@@ -26,8 +26,10 @@ type Client struct {
 	// Server is the value of --server: a comma-separated list of the nodes' gRPC addresses.
 	Server string
 	TLS    tlsfiles.Paths
+	// Login returns the user and the password of the client. It may be nil.
+	Login func() (Login, error)
 	// Rescue makes connections identify themselves as coming from a node. Without TLS, that exempts them from the
-	// access rules of the user named "default", which otherwise apply to every client.
+	// access rules of the user named "default", which otherwise apply to every client. They then send no login.
 	Rescue bool
 	// Dial replaces TCP if it is not nil. Tests in virtual time use it for their in-memory network.
 	Dial DialFunc
@@ -68,6 +70,10 @@ func (c *Client) Servers() ([]string, error) {
 
 // credentials returns the transport credentials for connections to nodes.
 func (c *Client) credentials() (credentials.TransportCredentials, error) {
+	// A command that retries must not mistake a missing file for a problem of the cluster.
+	if _, err := c.CurrentLogin(); err != nil {
+		return nil, err
+	}
 	files, err := c.loadTLS()
 	if err != nil {
 		return nil, err
@@ -109,6 +115,9 @@ func IsDenied(err error) bool {
 
 // UserName returns the user that the nodes see for this client, or "" if the certificate is unreadable.
 func (c *Client) UserName() string {
+	if login, _ := c.CurrentLogin(); login.User != "" {
+		return login.User
+	}
 	if !c.TLS.Given() {
 		return access.Default
 	}

@@ -36,8 +36,12 @@ func (d DialFunc) options() []grpc.DialOption {
 // connect returns a connection that is ready for calls. If the server cannot be reached, the
 // error is an *unreachableError.
 func (c *Client) connect(ctx context.Context, server string, creds credentials.TransportCredentials) (*grpc.ClientConn, error) {
+	own, err := c.dialOptions()
+	if err != nil {
+		return nil, err
+	}
 	options := append(wire.DialOptions(), grpc.WithContextDialer(reach.DialTCP))
-	options = append(options, c.Dial.options()...)
+	options = append(options, own...)
 	if c.Rescue {
 		options = append(options, wire.NodeDialOptions()...)
 	}

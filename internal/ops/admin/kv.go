@@ -26,6 +26,11 @@ func (c *Client) NewKV(options client.Options) (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
+	login, err := c.CurrentLogin()
+	if err != nil {
+		return nil, err
+	}
+	options.User, options.Password = login.User, login.Password
 	options.Dialer = &client.GRPCDialer{Credentials: options.Credentials, Options: c.Dial.options()}
 	// The client's warnings name Go options, which mean nothing to the user of a command.
 	options.Logger = cmp.Or(options.Logger, slog.New(slog.DiscardHandler))

@@ -39,7 +39,11 @@ func (c *Client) ConnectNodes() (*Nodes, error) {
 	if err != nil {
 		return nil, err
 	}
-	options := append(wire.DialOptions(), c.Dial.options()...)
+	own, err := c.dialOptions()
+	if err != nil {
+		return nil, err
+	}
+	options := append(wire.DialOptions(), own...)
 	options = append(options,
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}), // This detects dead machines.
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(limits.MessageBytesMax)))

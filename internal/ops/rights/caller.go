@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/grpc/metadata"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -23,6 +24,9 @@ func Optional(ctx context.Context) context.Context {
 type Credentials struct {
 	// Certificate is nil without TLS.
 	Certificate *x509.Certificate
+	// User is empty unless the command logs in. Then the certificate does not count.
+	User     string
+	Password access.Password
 }
 
 // Caller is the identity with which a command reaches the target.
@@ -33,13 +37,19 @@ type Caller struct {
 	isNode bool
 	// isServer is true for a certificate that a node could use.
 	isServer bool
+	// needsPassword is true if the cluster compares password with those of the caller's user.
+	needsPassword bool
+	password      access.Password
 }
 
 // At returns the identity that the credentials give at a cluster.
 func (c Credentials) At(m *shardmap.Map) Caller {
 	certificate := c.Certificate
+	if c.User != "" {
+		return Caller{name: c.User, hasTLS: certificate != nil, needsPassword: true, password: c.Password}
+	}
 	if certificate == nil {
-		return Caller{name: access.Default}
+		return Caller{name: access.Default, needsPassword: m.Level >= protocol.Level9}
 	}
 	namesNode := func(n shardmap.Node) bool { return certificate.VerifyHostname(access.HostIn(n.Addr)) == nil }
 	isServer := access.IsServerCertificate(certificate)
@@ -65,6 +75,10 @@ func (c Caller) checkMayInstall(existing userSet, ch changes) error {
 		return nil
 	}
 	if own, isAdded := c.userIn(setOf(ch.users)); isAdded {
+		if u := own.Parse(); c.needsPassword && !u.NoPass && !c.password.Among(u.Passwords) {
+			return fmt.Errorf("your own user %q would need a password: pass it with --login-password-file. "+
+				"If the backup has no passwords, first give the user one here with flotilla user set", c.name)
+		}
 		// The caller still has to open the cluster, which needs the rights of a restore.
 		for _, right := range []string{"acl|setuser", "acl|list", "flotilla|restore", "flotilla|backup"} {
 			if !own.has(right) {
@@ -83,7 +97,7 @@ func (c Caller) checkMayInstall(existing userSet, ch changes) error {
 func (c Caller) needsUser(existing, added userSet) bool {
 	_, exists := c.userIn(existing)
 	_, isAdded := c.userIn(added)
-	return !c.isNode && !exists && !isAdded
+	return !c.isNode && !c.needsPassword && !exists && !isAdded
 }
 
 // newUser returns a user with the rights that a certificate without a user has until rights are enforced.

@@ -48,6 +48,9 @@ type identity struct {
 	unknownCert bool
 	// mayJoin is true for an unknown certificate with which a node may register.
 	mayJoin bool
+	// unproven is the user "default" if the caller has neither TLS nor the password of that user. It decides only about the
+	// calls that need no password.
+	unproven *access.User
 }
 
 // isBelowLevel9 reports whether the cluster is known not to have feature level 9.
@@ -115,6 +118,11 @@ func (c *caller) identify(id *identity) {
 		id.user = access.UnknownCertificate(c.userName())
 	case !u.On:
 		id.user = access.Nobody(c.userName())
+	case c.certificate == nil && c.guard.options.RedisPasswords.Protect(u):
+		id.user, id.unproven = access.MissingPassword(), u
+		if id.isBelowLevel9() {
+			id.user = u
+		}
 	default:
 		id.user = u
 	}

@@ -25,7 +25,8 @@
 //     A server certificate may also register a node on a host for which it is valid, unless its name was a user's.
 //
 // Without TLS, identities cannot be verified. A caller that claims to be a node is treated as one, and all other
-// callers act as the user "default".
+// callers act as the user "default". If that user has a password, they need it from feature level 9 on, except for the
+// status and for orders.
 //
 // A node without a shard map does not know the users. It refuses the calls that it would pass on to the config group.
 //

@@ -97,6 +97,10 @@ func (g *Guard) unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 		}
 	}
 	c := g.newCaller(ctx, info.FullMethod)
+	if info.FullMethod == flotillav1.Cluster_Init_FullMethodName && g.options.Users.Table().Provisional {
+		// There are no users before this call, so the login that a job gives all its commands cannot be checked.
+		c.login = nil
+	}
 	if err := c.awaitUsers(ctx); err != nil {
 		return nil, err
 	}
@@ -179,7 +183,11 @@ func (c *caller) authorize(request any) error {
 // noteCall adds a call to the list of recent clients, unless its caller needs no user or can do without the call.
 func (c *caller) noteCall(id *identity, needed permission) {
 	switch {
-	case needed == needNothing, c.isOptional, c.login != nil, c.certificate == nil:
+	case needed == needNothing, c.isOptional, c.login != nil:
+	case c.certificate == nil:
+		if id.unproven != nil && id.isBelowLevel9() && needed.needsPassword() {
+			c.guard.lenient.noteCall(clientKey{Door: portGRPC, Host: access.HostIn(c.addr)}, needed)
+		}
 	case c.claimsNode && (id.isNode || id.mayJoin):
 	case !id.isNode:
 		c.guard.clients.noteCall(keyOf(portGRPC, c.certificate, c.addr), needed)
@@ -218,7 +226,11 @@ func (c *caller) refusal(id *identity, needed permission, request any) (r *acces
 		// Without TLS a refusal would be pointless, because the caller could claim to be a node.
 		return nil, ""
 	}
-	r = checkPermission(id.user, needed, c.method)
+	u := id.user
+	if id.unproven != nil && !needed.needsPassword() {
+		u = id.unproven
+	}
+	r = checkPermission(u, needed, c.method)
 	if r != nil {
 		reason = r.Explain()
 	}

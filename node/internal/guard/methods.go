@@ -164,6 +164,12 @@ func needOf(method string, request any) permission {
 	return methods[method]
 }
 
+// needsPassword reports whether a caller without TLS must send the password of "default", if that user has one. The status
+// and the orders of operators reveal no keys, and stay open for jobs that have no password.
+func (p permission) needsPassword() bool {
+	return p != needNothing && p != needStatus && p != needChange
+}
+
 // requiresKnownUsers reports whether a node must know the users before it accepts a call. That is the case for calls that it
 // may forward to the config group.
 func requiresKnownUsers(method string, request any) bool {

@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 )
 
-// ClientsWithoutUser returns the recent clients that this node serves although they have not shown to be a user. Feature
+// ClientsWithoutUser returns the recent clients that this node serves although they have not proved to be a user. Feature
 // level 9 refuses them, unless they have the certificate of a node. It returns none once the cluster has that level.
 func (g *Guard) ClientsWithoutUser() (all []*flotillav1.SeenClient) {
 	if m := g.options.Users.Map(); m == nil || m.Level >= protocol.Level9 {
@@ -24,7 +24,9 @@ func (g *Guard) ClientsWithoutUser() (all []*flotillav1.SeenClient) {
 	isListed := make(map[clientKey]bool)
 	for _, c := range seen {
 		key := c.clientKey
-		key.Host = ""
+		if g.options.HasTLS {
+			key.Host = ""
+		}
 		if !isListed[key] && g.isServedWithoutUser(t, c) {
 			isListed[key] = true
 			all = append(all, c.toWire())
@@ -34,7 +36,10 @@ func (g *Guard) ClientsWithoutUser() (all []*flotillav1.SeenClient) {
 }
 
 func (g *Guard) isServedWithoutUser(t *access.Table, c client) bool {
-	if u := t.User(c.Name); !g.options.HasTLS || (u != nil && u.Revision != 0) {
+	if !g.options.HasTLS {
+		return c.Name == "" && g.options.RedisPasswords.Protect(t.User(access.Default))
+	}
+	if u := t.User(c.Name); u != nil && u.Revision != 0 {
 		return false
 	}
 	return c.Door != portRedis || g.options.RedisPasswords.Accepts(t, t.User(access.Default), access.Password{})

@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -76,7 +76,7 @@ func (p Protection) check(s *State) error {
 func (p Protection) applyTo(d *draft) {
 	// Earlier levels remember deleted users only in their events.
 	for _, e := range d.Events {
-		name, isDeletion := deletedUser(&e)
+		name, isDeletion := oldtext.DeletedUser(e.Kind, e.Subject)
 		if isDeletion && !hasName(p.Nodes, name) {
 			addFormerUser(d, name)
 		}
@@ -183,13 +183,9 @@ func addFormerUser(d *draft, name string) {
 func Deletions(s *State) map[string]int64 {
 	times := make(map[string]int64)
 	for _, e := range s.Events {
-		if name, isDeletion := deletedUser(&e); isDeletion {
+		if name, isDeletion := oldtext.DeletedUser(e.Kind, e.Subject); isDeletion {
 			times[name] = e.Time
 		}
 	}
 	return times
-}
-
-func deletedUser(e *Event) (name string, isDeletion bool) {
-	return strings.TrimPrefix(e.Subject, "user "), e.Kind == "delete-user"
 }

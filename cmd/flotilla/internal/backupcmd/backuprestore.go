@@ -158,7 +158,7 @@ func printTakeOverHint(c *cobra.Command, repo *repository.Repository, cluster ba
 		return
 	}
 	fmt.Fprintf(c.ErrOrStderr(), "Only if this cluster permanently replaces the old one: run `flotilla backup create %s --take-over%s`. "+
-		"The old cluster can then no longer store backups there.\n", cli.ShellQuote(dest), cli.GivenFlags(c, "server", "tls-ca", "tls-cert", "tls-key", "key-file"))
+		"The old cluster can then no longer store backups there.\n", cli.ShellQuote(dest), cli.GivenFlags(c, "server", "tls-ca", "tls-cert", "tls-key", "login", "login-password-file", "key-file"))
 }
 
 // restoreAll restores the whole backup. It reads the backup before it closes the cluster to clients, because the

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -193,5 +194,6 @@ func printRecordedUsers(out io.Writer, source rights.Source) error {
 
 // credentialsOf returns what the command presents to the cluster in --server.
 func credentialsOf(g *cli.Globals) rights.Credentials {
-	return rights.Credentials{Certificate: g.Cluster.Certificate()}
+	login, _ := g.Cluster.CurrentLogin() // Connecting reports any error.
+	return rights.Credentials{Certificate: g.Cluster.Certificate(), User: login.User, Password: access.Hash([]byte(login.Password))}
 }

@@ -65,7 +65,7 @@ whoever can write to it could add a user. Such an archive has no passwords. Only
 				standby.LogRights(result.Rights, follower.Logf)
 				follower.Logf("Start an archive for this cluster: flotilla backup archive %s --every 1s%s",
 					cli.ShellQuote(cmp.Or(o.Archive.Name, "LOCATION")),
-					cli.GivenFlags(c, "server", "tls-ca", "tls-cert", "tls-key", "key-file"))
+					cli.GivenFlags(c, "server", "tls-ca", "tls-cert", "tls-key", "login", "login-password-file", "key-file"))
 				return nil
 			})
 		},

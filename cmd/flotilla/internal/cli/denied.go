@@ -1,11 +1,14 @@
 package cli
 
 // DeniedAdvice explains which user a command runs as, and how that user can get more rights.
-func DeniedAdvice(withTLS bool) string {
-	if withTLS {
+func DeniedAdvice(withTLS, withLogin bool) string {
+	switch {
+	case withLogin:
+		return "your user and password are those of --login and --login-password-file; " + LockoutAdvice(withTLS)
+	case withTLS:
 		return "your user is the common name in --tls-cert; " + LockoutAdvice(withTLS)
 	}
-	return "without TLS your user is default; " + LockoutAdvice(withTLS)
+	return "without TLS and --login your user is default; " + LockoutAdvice(withTLS)
 }
 
 // LockoutAdvice explains how a locked-out user can regain its rights.
@@ -13,5 +16,5 @@ func LockoutAdvice(withTLS bool) string {
 	if withTLS {
 		return "an operator, or a node's certificate, can change it with flotilla user set"
 	}
-	return "flotilla user set default RULE... --rescue changes it"
+	return "flotilla user set NAME RULE... --rescue changes it"
 }

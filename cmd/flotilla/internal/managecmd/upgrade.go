@@ -53,9 +53,11 @@ All nodes must run and support the level. If one is down or too old, the command
 names it and changes nothing: start it, upgrade it, or remove it from the
 cluster.
 
-With TLS, feature level 9 enforces rights. So the command also names the clients
-of the last seven days that this would lock out, and then changes nothing. Create
-users for them, or pass --adopt-clients.
+Feature level 9 refuses certificates without a user. Without TLS, it refuses Go
+clients and commands that lack the password of default, if there is one. So the
+command also names such clients of the last seven days, and then changes nothing.
+Create users for them, or pass --adopt-clients. Without TLS, give them the
+password, and pass --force.
 
 The command returns when all groups have the new level, which usually takes less
 than a second. It can be repeated at any time. If there is nothing to finish, it

@@ -17,7 +17,7 @@ import (
 const configBytesMax = 1 << 20
 
 // commandLineOnlyFlags are flags that make no sense in a configuration file.
-var commandLineOnlyFlags = []string{"config", "help", "server"}
+var commandLineOnlyFlags = []string{"config", "help", "server", "login", "login-password-file"}
 
 // setting is a line NAME = VALUE of a configuration file.
 type setting struct {

@@ -23,12 +23,12 @@ func NewUserCommand(g *cli.Globals) *cobra.Command {
 		`Users have the rules of Redis' ACL SETUSER. The same users apply to Redis
 clients, Go clients, these commands and the web page.
 
-Your own user is the common name of the certificate in --tls-cert. Without TLS
-it is the user default. If you have locked yourself out, use a node's certificate;
-without TLS, use --rescue.`,
+Your own user is that of --login, or else the common name of the certificate in
+--tls-cert. Without both, it is the user default. If you have locked yourself out,
+use a node's certificate; without TLS, use --rescue.`,
 		cli.AsOrder(g, newUserSetCommand(g), untilConfirmed), newUserGetCommand(g), newUserListCommand(g),
 		cli.AsOrder(g, newUserDeleteCommand(g), untilConfirmed))
-	command.PersistentFlags().BoolVar(&g.Cluster.Rescue, "rescue", false, "ignore the rules of the user default, if they lock you out; only without TLS")
+	command.PersistentFlags().BoolVar(&g.Cluster.Rescue, "rescue", false, "act without a user or a password, if you are locked out; only without TLS")
 	command.PersistentPreRunE = func(*cobra.Command, []string) error {
 		if g.Cluster.Rescue && g.Cluster.TLS.Given() {
 			return cli.Usagef("--rescue has no effect with TLS: give a node's certificate in --tls-cert and --tls-key instead")

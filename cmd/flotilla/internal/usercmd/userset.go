@@ -370,7 +370,9 @@ func (s *userSetter) warn(ctx context.Context, changes []userfile.Change) {
 		u, _ := userList.find(c.Name)
 		isLockedOut := u != nil && (!u.On || u.Permit(access.CallOf("acl|setuser")) != nil)
 		switch {
-		case c.Name == ownName && (admin.IsDenied(err) || isLockedOut):
+		case c.Name == ownName && admin.IsDenied(err):
+			fmt.Fprintf(s.stderr, "flotilla: warning: %q is your own user, and now gets: %s (%s)\n", ownName, admin.OneLine(err), cli.LockoutAdvice(s.g.Cluster.TLS.Given()))
+		case c.Name == ownName && isLockedOut:
 			fmt.Fprintf(s.stderr, "flotilla: warning: %q is your own user, and may no longer manage users: %s\n", ownName, cli.LockoutAdvice(s.g.Cluster.TLS.Given()))
 		case u == nil, access.AreOnlyLimits(c.Rules):
 		case !u.On && !slices.ContainsFunc(c.Rules, func(rule string) bool { return strings.EqualFold(rule, "off") }):
