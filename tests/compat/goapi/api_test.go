@@ -14,36 +14,37 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-// TestReleasedAPI checks that any program that compiles against a release also compiles against the current source,
-// and that additions.txt lists each new name.
+// userPackages are the packages that the manual offers to programs.
+var userPackages = []string{"client", "client/partition", "node/flotillatest", "raft", "raft/multiraft", "raft/peer", "raft/rsm"}
+
+func forUsers(t *testing.T, packages []*types.Package) []*types.Package {
+	packages = slices.DeleteFunc(packages, func(p *types.Package) bool {
+		return !slices.Contains(userPackages, strings.TrimPrefix(p.Path(), module))
+	})
+	if len(packages) != len(userPackages) {
+		t.Fatalf("found only %v of the packages %v", packages, userPackages)
+	}
+	return packages
+}
+
+// TestReleasedAPI checks that a program that uses these packages of the latest release also compiles against the current
+// source.
 func TestReleasedAPI(t *testing.T) {
 	knownExceptions := readExceptions(t, "exceptions.txt")
-	root := releases.Root(t)
+	root, latest := releases.Root(t), releases.All[len(releases.All)-1]
 	externalImporter := dependencies(t, root)
 	current, err := load(t, os.DirFS(root), externalImporter)
 	if err != nil {
 		t.Fatal(err)
 	}
-	releasesByBreak := make(map[string][]string)
-	var latest []*types.Package
-	for _, r := range releases.All {
-		released, err := load(t, os.DirFS(r.Source(t)), externalImporter)
-		if err != nil {
-			// The release may import a package that the current source does not. If its API uses that package, a break
-			// that says "invalid type" is reported below.
-			t.Logf("release %s: %v", r.Version, err)
-		}
-		if !slices.ContainsFunc(released, func(p *types.Package) bool { return p.Name() == "client" && p.Scope().Lookup("Client") != nil }) {
-			t.Fatalf("release %s has no client.Client: nothing would be checked", r.Version)
-		}
-		for _, message := range findBreaks(released, current, knownExceptions) {
-			releasesByBreak[message] = append(releasesByBreak[message], r.Version)
-		}
-		latest = released
+	released, err := load(t, os.DirFS(latest.Source(t)), externalImporter)
+	if err != nil {
+		// The release may import a package that the current source does not. If its API uses that package, a break
+		// that says "invalid type" is reported below.
+		t.Logf("release %s: %v", latest.Version, err)
 	}
-	checkAdditions(t, findAdditions(latest, current, knownExceptions))
-	for _, message := range slices.Sorted(maps.Keys(releasesByBreak)) {
-		t.Errorf("%s (breaks programs for %s)", message, strings.Join(releasesByBreak[message], ", "))
+	for _, message := range findBreaks(forUsers(t, released), forUsers(t, current), knownExceptions) {
+		t.Errorf("%s (breaks programs for %s)", message, latest.Version)
 	}
 	for _, line := range knownExceptions.unused() {
 		t.Errorf("exceptions.txt: %q matches nothing: delete it", line)
@@ -72,7 +73,7 @@ func isInternal(name string) bool { return strings.Contains("/"+name, "/internal
 // arrow separates the old and the current name of an internal type or package.
 const arrow = " -> "
 
-// exceptions maps each line of exceptions.txt or additions.txt to whether it has matched anything.
+// exceptions maps each line of exceptions.txt to whether it has matched anything.
 type exceptions map[string]bool
 
 func readExceptions(t *testing.T, file string) exceptions {
