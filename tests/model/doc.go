@@ -16,6 +16,7 @@
 //	+read    a reader of two keys, which fetches both and then checks both
 //	+stale   the same, but each fetch may return any earlier state of its shard, even with a locked key
 //	+move    one shard moves to another group
+//	+fail    an operation of the first transaction fails if the second has not written its key yet, which must undo it
 //	+wait    each attempt waits for locks in all shards at once. The router's time-out ends a deadlock, or that of
 //	         a participant if the router has stopped
 //

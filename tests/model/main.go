@@ -11,7 +11,7 @@ import (
 
 // allRuns has the small runs first, so that a broken rule is found early.
 const allRuns = "12,23 12,12 12,12+read 12,12+stale 12,23+read 12,23+stale 12,23+move 12,12+stale+move 12,23+stale+move " +
-	"13,123 123,12 123,12+wait 123,123 123,123+wait 123,12+move 123,12+read 123,12+stale 123,123+move"
+	"12,23+fail 12,12+fail 12,12+fail+move 123,12+fail 13,123 123,12 123,12+wait 123,123 123,123+wait 123,12+move 123,12+read 123,12+stale 123,123+move"
 
 func main() {
 	without := flag.String("without", rules[noRule].name, `break this `+"`rule`"+`; "each" breaks one after another`)
@@ -92,10 +92,12 @@ func parseRun(run string) (model, error) {
 			m.reads, m.fetchesStale = true, true
 		case "move":
 			m.moves = true
+		case "fail":
+			m.mayFail = true
 		case "wait":
 			m.waitsInParallel = true
 		default:
-			return m, fmt.Errorf("run %s: want +read, +stale, +move or +wait", run)
+			return m, fmt.Errorf("run %s: want +read, +stale, +move, +fail or +wait", run)
 		}
 	}
 	return m, nil

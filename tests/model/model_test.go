@@ -13,7 +13,7 @@ func search(t *testing.T, run string, broken rule, only property) result {
 }
 
 func TestThePropertiesHoldInSmallRuns(t *testing.T) {
-	for _, run := range []string{"12,23", "12,12", "12,12+wait", "12,12+stale"} {
+	for _, run := range []string{"12,23", "12,12", "12,12+wait", "12,12+stale", "12,12+fail", "12,23+fail"} {
 		if r := search(t, run, noRule, noProperty); r.violated != noProperty {
 			t.Errorf("go run ./tests/model -run %s\n%v", run, r)
 		}
@@ -51,6 +51,8 @@ func TestEachRuleIsNeeded(t *testing.T) {
 		{countAbsent, "12,12+read", together},
 		{ownerChecks, "12,12+stale+move", together},
 		{drain, "12,23+move", atomic},
+		{heedVetoes, "12,13+fail", atomic},
+		{closeUndone, "13,23+fail", atomic},
 		{carryDecisions, "12,23+move", atomic},
 	} {
 		isTested[c.broken] = true

@@ -25,6 +25,8 @@ const (
 	ownerChecks
 	drain
 	carryDecisions
+	heedVetoes
+	closeUndone
 )
 
 // rules has the name of each rule, and what happens without it.
@@ -50,6 +52,8 @@ var rules = [...]struct{ name, without string }{
 	ownerChecks:     {"owner-checks", "a group answers a check for a shard that it has handed over"},
 	drain:           {"drain", "a move leaves intents behind"},
 	carryDecisions:  {"carry-decisions", "a move leaves closed numbers behind"},
+	heedVetoes:      {"heed-vetoes", "the home commits although an operation of a participant would fail"},
+	closeUndone:     {"close-undone", "the home undoes a transaction without closing its number"},
 }
 
 // property is something that must hold in every state.
