@@ -36,7 +36,7 @@ func allow(ctx context.Context, c *client.Client, user string, limit int64, wind
 	key := "rate/" + user
 	begin, count := client.PutOp(key, []byte("0"), client.TTL(window)), client.IncrOp(key, 1)
 	result, err := c.Txn().If(client.Absent(key)).Then(begin, count).Else(count).Commit(ctx)
-	if err = errors.Join(err, result.Err()); err != nil {
+	if err != nil {
 		return false, err
 	}
 	return result.Results[len(result.Results)-1].Number <= limit, nil

@@ -249,8 +249,8 @@ func ExampleClient_Txn() {
 	// Output: true
 }
 
-// If one increment fails, neither takes effect. Without AllOrNothing, the account "from" would lose the 30.
-func ExampleTxn_AllOrNothing() {
+// If one increment fails, neither takes effect.
+func ExampleOpError() {
 	c, err := client.New(client.Options{Servers: []string{os.Getenv("FLOTILLA_SERVER")}})
 	if err != nil {
 		log.Fatal(err)
@@ -261,7 +261,7 @@ func ExampleTxn_AllOrNothing() {
 	if _, err := c.Batch(ctx, client.PutOp("from", []byte("100")), client.PutOp("to", []byte("20.50"))); err != nil {
 		log.Fatal(err)
 	}
-	_, err = c.Txn().Then(client.IncrOp("from", -30), client.IncrOp("to", 30)).AllOrNothing().Commit(ctx)
+	_, err = c.Txn().Then(client.IncrOp("from", -30), client.IncrOp("to", 30)).Commit(ctx)
 	fmt.Println(err)
 	from, err := c.Get(ctx, "from")
 	fmt.Println(string(from.Value), err)

@@ -82,6 +82,8 @@ func invalidOrDenied(kind refusals.Kind, message string) error {
 		return &explainedError{message, []error{ErrDenied}}
 	case refusals.Damaged:
 		return &explainedError{message, []error{ErrDamaged, ErrInvalid}}
+	case refusals.WrongType:
+		return &explainedError{message, []error{ErrWrongType}}
 	case refusals.ReadOnly:
 		return &explainedError{message, []error{ErrInvalid}}
 	}

@@ -9,6 +9,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client/routing"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -27,6 +28,8 @@ import (
 //   - A Clear is refused.
 //
 // The last two rules do not apply if the prefix has a whole tag, and all other keys are in the shard of that tag.
+//
+// From feature level 9 on, a request with several operations changes nothing if one fails, unless it has Independently.
 //
 // The context sets the time limit, and TimeoutMs is not used. The request must not be changed during the call.
 func (c *Client) Forward(ctx context.Context, request *flotillav1.Request) *flotillav1.Response {
@@ -93,12 +96,25 @@ func (f forwarding) run(ctx context.Context) (*flotillav1.Response, error) {
 	}
 	routed := f.copyRequest()
 	routed.Shard = uint64(e.shard)
+	isUndoable := m.Level >= protocol.Level9 && isAllOrNothing(q)
+	if isUndoable {
+		routed.Ops, routed.Otherwise = wire.RequireSuccess(q.Ops), wire.RequireSuccess(q.Otherwise)
+	}
 	response, err := f.client.await(ctx, &pendingCall{call: routing.Call{Request: routed, KeepsSession: keepsSession}})
+	if isUndoable {
+		response = wire.WithCommandFailure(routed, response)
+	}
 	if response.GetCode() == flotillav1.Code_ELSEWHERE {
 		// The command has used keys that it does not name. Another shard could run it, but a retry would not look there.
 		return nil, errSessionGroups
 	}
 	return response, err
+}
+
+// isAllOrNothing reports whether a request must change nothing if one of its operations fails. A single Redis command
+// follows the rules of Redis, and a caller who checks its commands has chosen which of them may fail.
+func isAllOrNothing(q *flotillav1.Request) bool {
+	return !q.Independently && max(len(q.Ops), len(q.Otherwise)) > 1 && !slices.ContainsFunc(q.Ops, wire.IsCheckedCommand)
 }
 
 // copyRequest returns a shallow copy of the request, which the client may change.

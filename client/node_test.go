@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // connect returns a client of the node that the examples use.
@@ -152,19 +153,34 @@ func inTwoGroups(t *testing.T, c *client.Client, prefix string) (a, b string) {
 	}
 }
 
-// TestAllOrNothingOnANode runs random transactions on two identical sets of keys, once with AllOrNothing and once
-// without. The client's prediction of failures must agree with the state machine.
+// mapsAtLevel8 hides the cluster's level from a client.
+type mapsAtLevel8 struct{ m *shardmap.Map }
+
+func (s mapsAtLevel8) Current() *shardmap.Map { return s.m }
+func (mapsAtLevel8) Changed() <-chan struct{} { return nil }
+func (mapsAtLevel8) Refresh(uint64)           {}
+
+// TestAllOrNothingOnANode runs random transactions on two identical sets of keys. With Independently, they show which
+// operation fails first. By default that must undo the transaction, and so it must with AllOrNothing below level 9.
 func TestAllOrNothingOnANode(t *testing.T) {
-	c, ctx, rng := connect(t), t.Context(), rand.New(rand.NewPCG(1, 2))
+	c := connect(t)
 	a, b := inTwoGroups(t, c, "node:whole")
+	old := *c.Map()
+	old.Level = protocol.Level8
+	atLevel8 := must(client.New(client.Options{Servers: []string{os.Getenv("FLOTILLA_SERVER")}, Maps: mapsAtLevel8{&old}}))
+	defer atLevel8.Close()
+	byDefault := func(txn *client.Txn) *client.Txn { return txn }
+	t.Run("two groups", func(t *testing.T) { compareWithIndependently(t, c, byDefault, a, b) })
+	t.Run("one shard", func(t *testing.T) { compareWithIndependently(t, c, byDefault, "{node:whole}a", "{node:whole}b") })
+	t.Run("level 8", func(t *testing.T) { compareWithIndependently(t, atLevel8, (*client.Txn).AllOrNothing, a, b) })
+}
+
+func compareWithIndependently(t *testing.T, c *client.Client, choose func(*client.Txn) *client.Txn, a, b string) {
+	ctx, rng := t.Context(), rand.New(rand.NewPCG(1, 2))
 	allOrNothing, plain := c.Database(1), c.Database(2)
 	keys, values := []string{a, b}, []string{"", "1", "01", "20.50", "9223372036854775807"}
 	content := func(c *client.Client) string {
-		r, err := c.Txn().Then(client.GetOp(a), client.GetOp(b)).Commit(ctx)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return describeResults(r)
+		return describeResults(must(c.Txn().Then(client.GetOp(a), client.GetOp(b)).Independently().Commit(ctx)))
 	}
 	for range size.Choose(t, 100, 3000) {
 		key := func() string { return keys[rng.IntN(2)] }
@@ -192,16 +208,16 @@ func TestAllOrNothingOnANode(t *testing.T) {
 			client.ValueIs(key(), value())}[rng.IntN(3)]
 		thenOps, elseOps := ops(), ops()
 		for _, c := range []*client.Client{allOrNothing, plain} {
-			if _, err := c.Txn().Then(setupOps...).Commit(ctx); err != nil {
+			if _, err := c.Txn().Then(setupOps...).Independently().Commit(ctx); err != nil {
 				t.Fatal(err)
 			}
 		}
 		contentBefore := content(allOrNothing)
-		want, err := plain.Txn().If(condition).Then(thenOps...).Else(elseOps...).Commit(ctx)
+		want, err := plain.Txn().If(condition).Then(thenOps...).Else(elseOps...).Independently().Commit(ctx)
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, err := allOrNothing.Txn().If(condition).Then(thenOps...).Else(elseOps...).AllOrNothing().Commit(ctx)
+		got, err := choose(allOrNothing.Txn()).If(condition).Then(thenOps...).Else(elseOps...).Commit(ctx)
 		var wantErr, gotErr *client.OpError
 		if errors.As(want.Err(), &wantErr) {
 			if !errors.As(err, &gotErr) || gotErr.Index != wantErr.Index ||
@@ -230,7 +246,7 @@ func failureKind(err error) error {
 	return err
 }
 
-// AllOrNothing holds while another client keeps switching the second account between a number and a text.
+// A transfer is whole while another client keeps switching the second account between a number and a text.
 func TestAllOrNothingWhileOthersWrite(t *testing.T) {
 	c, ctx := connect(t), t.Context()
 	source, destination := inTwoGroups(t, c, "node:account")
@@ -247,7 +263,7 @@ func TestAllOrNothingWhileOthersWrite(t *testing.T) {
 	})
 	transfers := int64(0)
 	for range 30 {
-		r, err := c.Txn().Then(client.IncrOp(source, -1), client.IncrOp(destination, 1)).AllOrNothing().Commit(ctx)
+		r, err := c.Txn().Then(client.IncrOp(source, -1), client.IncrOp(destination, 1)).Commit(ctx)
 		if err == nil {
 			transfers++
 		}
@@ -259,6 +275,56 @@ func TestAllOrNothingWhileOthersWrite(t *testing.T) {
 	writer.Wait()
 	if balance, err := c.Incr(ctx, source, 0); err != nil || balance != -transfers {
 		t.Errorf("after %d transfers of 1 from an empty account, its balance is %d (%v)", transfers, balance, err)
+	}
+}
+
+func TestAFailedCommandUndoesItsTxnOnANode(t *testing.T) {
+	c, ctx := connect(t), t.Context()
+	a, b := inTwoGroups(t, c, "node:undone")
+	must(c.Put(ctx, b, []byte("20.50")))
+	for name, c := range map[string]struct {
+		txn   *client.Txn
+		index int
+	}{
+		"commands":  {c.Txn().Then(client.CommandOp("INCR", a), client.CommandOp("INCR", b)), 1},
+		"condition": {c.Txn().If(client.Exists(b)).Then(client.CommandOp("INCR", a), client.CommandOp("INCR", b)), 1},
+		"script":    {c.Txn().Then(client.CommandOp("EVAL", "redis.call('incr', KEYS[1]) redis.call('incr', KEYS[2])", 2, a, b)), 0},
+	} {
+		_, err := c.txn.Commit(ctx)
+		if failed, ok := errors.AsType[*client.OpError](err); !ok || failed.Index != c.index {
+			t.Errorf("%s: got %v, want an OpError for operation %d", name, err, c.index)
+		}
+	}
+	if item, err := c.Get(ctx, a); !errors.Is(err, client.ErrNotFound) {
+		t.Fatalf("the first key has %q (%v), want that it was never written", item.Value, err)
+	}
+	r, err := c.Txn().Then(client.CommandOp("INCR", a), client.CommandOp("INCR", b)).Independently().Commit(ctx)
+	if err != nil || r.Err() == nil || !must(c.Delete(ctx, a)).Existed {
+		t.Errorf("with Independently got %v and %v, want that only the second command fails", err, r.Err())
+	}
+}
+
+func TestAForwardedRequestIsAllOrNothingOnANode(t *testing.T) {
+	c, ctx := connect(t), t.Context()
+	a, b := inTwoGroups(t, c, "node:forwarded")
+	must(c.Put(ctx, b, []byte("20.50")))
+	for name, incr := range map[string]func(key string) *flotillav1.Op{
+		"operations": func(key string) *flotillav1.Op {
+			return &flotillav1.Op{Op: &flotillav1.Op_Incr{Incr: &flotillav1.Incr{Key: []byte(key), By: 1}}}
+		},
+		"commands": func(key string) *flotillav1.Op {
+			return &flotillav1.Op{Op: &flotillav1.Op_Run{Run: &flotillav1.Run{Args: [][]byte{[]byte("INCR"), []byte(key)}, Keys: []uint32{1}}}}
+		},
+	} {
+		q := &flotillav1.Request{Ops: []*flotillav1.Op{incr(a), incr(b)}}
+		r := c.Forward(ctx, q)
+		if r.Code != flotillav1.Code_INVALID || !r.Undone || len(r.Failures) != 1 || r.Failures[0].Index != 1 || must(c.Delete(ctx, a)).Existed {
+			t.Errorf("%s: got %v, want that the second undoes the first", name, r)
+		}
+		q.Independently = true
+		if r := c.Forward(ctx, q); r.Code != flotillav1.Code_OK || !must(c.Delete(ctx, a)).Existed {
+			t.Errorf("%s with independently: got %v, want that the first takes effect", name, r)
+		}
 	}
 }
 

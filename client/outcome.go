@@ -20,7 +20,7 @@ const (
 	Expired Outcome = iota + 1
 	// Applied means that the write took effect, once.
 	Applied
-	// NotApplied means that the write did not take effect and never will.
+	// NotApplied means that the write did not take effect and never will. One of its operations may have failed.
 	NotApplied
 	// Refused means that the conditions of the write did not hold, so it did not take effect and never will. For a
 	// transaction, this is about the operations given to Then. Those given to Else did take effect.

@@ -8,6 +8,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client/routing"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -35,8 +37,7 @@ func (o Op) withMistakes(ms mistakes) Op {
 // GetOp reads a key.
 func GetOp(key string) Op { return Op{key: key, wire: getOp([]byte(key))} }
 
-// PutOp writes a key. If a condition in its options is not met, only this operation fails, and
-// the others take effect. To make all depend on a condition, use Txn.If or Txn.AllOrNothing.
+// PutOp writes a key. It fails if a condition in its options is not met.
 func PutOp(key string, value []byte, options ...PutOption) Op {
 	p := &flotillav1.Put{Key: []byte(key), Value: value}
 	ms := applyPut(p, options)
@@ -53,8 +54,7 @@ func DeleteOp(key string, options ...DeleteOption) Op {
 // AppendOp adds value to the end of the key's value.
 func AppendOp(key string, value []byte) Op { return Op{key: key, wire: appendOp(key, value)} }
 
-// IncrOp adds the given amount to the decimal 64-bit integer in a key. If the key holds something else, only this
-// operation fails, and the others take effect; see Txn.AllOrNothing.
+// IncrOp adds the given amount to the decimal 64-bit integer in a key. It fails if the key holds something else.
 func IncrOp(key string, by int64) Op { return Op{key: key, wire: incrOp(key, by)} }
 
 // OpResult is the result of an operation.
@@ -109,9 +109,9 @@ func ValueIs(key string, value []byte) Compare {
 // order, otherwise those given to Else. They run in one step, so no client sees only some of them. Make
 // it with Client.Txn. It must not be used concurrently.
 //
-// As in Redis's MULTI, an operation that fails does not undo the others. Suppose that one IncrOp subtracts 30 from a
-// key, and a second fails because its key holds "20.50". The subtraction still takes effect, and Commit returns no
-// error. Check [TxnResult.Err], or prevent this with [Txn.AllOrNothing].
+// If an operation fails, such as an IncrOp on a key that holds "20.50", nothing changes, and Commit returns an
+// [*OpError]. A GetOp or DeleteOp of a missing key is no failure. [Txn.Independently] lets the other operations take
+// effect. That is also what they do below feature level 9, unless you call [Txn.AllOrNothing].
 //
 // Any keys can be used together. If one replica group serves them all, a transaction costs one log
 // write, as a Put does. Otherwise it takes three steps, each with a log write: lock the keys (prepare),
@@ -126,7 +126,7 @@ func ValueIs(key string, value []byte) Compare {
 //
 // If one of the operations is a CommandOp, all must be. Such a transaction has no Else. If it has one of the
 // conditions Exists, ValueIs or Lock.Held, it takes one more request, which reads the keys of the conditions first. To
-// get the version for VersionIs, use a GetOp: its result has the version even if the key holds no string. For other
+// get the version for VersionIs, use Client.MultiGet: a result has the version even if its key holds no string. For other
 // decisions, use Client.Eval.
 //
 // To compute the writes from what you read, use [Client.Update].
@@ -138,7 +138,8 @@ type Txn struct {
 	skipsVersions bool
 	// skipsAllVersions extends skipsVersions from puts to all operations.
 	skipsAllVersions bool
-	allOrNothing     bool
+	// allOrNothing and independently are true if the method of that name was called.
+	allOrNothing, independently bool
 }
 
 // Txn returns an empty transaction. Nothing happens before Txn.Commit.
@@ -173,9 +174,27 @@ func (t *Txn) SkipVersions() *Txn {
 	return t
 }
 
+// AllOrNothing says that the operations take effect only if none of them fails. From feature level 9 on, that is the
+// default.
+//
+// Below that level, Commit reads the keys first, and begins again if they change. So the user must be allowed to read
+// them, the transaction cannot have a CommandOp, and it can fail with ErrBusy if many clients write the keys at once.
+func (t *Txn) AllOrNothing() *Txn {
+	t.allOrNothing = true
+	return t
+}
+
+// Independently lets the operations take effect even if some of them fail, as in Redis's MULTI. Commit then returns no
+// error for them, so check [TxnResult.Err] or each result.
+func (t *Txn) Independently() *Txn {
+	t.independently = true
+	return t
+}
+
 // TxnResult is the result of a transaction.
 type TxnResult struct {
-	// Succeeded says whether all conditions were true. Operations may have failed nevertheless; see Err.
+	// Succeeded says whether all conditions were true. With Txn.Independently, operations may have failed
+	// nevertheless; see Err.
 	Succeeded bool
 	// Results are those of the operations of Then, or of Else if Succeeded is false.
 	Results []OpResult
@@ -185,42 +204,79 @@ type TxnResult struct {
 }
 
 // Commit runs the transaction. An error means that it did not run, unless the error matches
-// ErrUnknownOutcome. A false condition is not an error. Nor is an operation that fails, unless
-// AllOrNothing was called: see TxnResult.Err.
+// ErrUnknownOutcome. A false condition is not an error.
 func (t *Txn) Commit(ctx context.Context) (TxnResult, error) {
 	log := &t.client.mistakeLog
 	log.warnOfOps("Txn.Commit", t.thenOps)
 	log.warnOfOps("Txn.Commit", t.elseOps)
-	log.warnIf(len(t.elseOps) > 0 && len(t.compares) == 0, "Txn.Commit", "the operations of Else never run, because there is no If")
-	commit := t.commit
-	if t.readsFirst() {
-		commit = t.commitAfterReading
-	}
-	result, err := commit(ctx)
+	result, err := t.checkAndCommit(ctx)
 	if err != nil {
 		return TxnResult{}, fmt.Errorf("txn: %w", err)
 	}
 	return result, nil
 }
 
+var (
+	errElseWithoutIf = fmt.Errorf("%w: the operations of Else would never run, because there is no If", ErrInvalid)
+	errBothModes     = fmt.Errorf("%w: AllOrNothing and Independently exclude each other", ErrInvalid)
+)
+
+func (t *Txn) checkAndCommit(ctx context.Context) (TxnResult, error) {
+	switch {
+	case len(t.elseOps) > 0 && len(t.compares) == 0:
+		return TxnResult{}, errElseWithoutIf
+	case t.allOrNothing && t.independently:
+		return TxnResult{}, errBothModes
+	}
+	if err := opsError(slices.Concat(t.thenOps, t.elseOps)); err != nil {
+		return TxnResult{}, err
+	}
+	m, err := t.client.WaitMap(ctx)
+	if err != nil {
+		return TxnResult{}, err
+	}
+	if predictsFailures := t.allOrNothing && m.Level < protocol.Level9; predictsFailures || t.needsValuesFirst() {
+		return (&prereadTxn{Txn: t, predictsFailures: predictsFailures}).commit(ctx)
+	}
+	return t.commit(ctx)
+}
+
+// commit sends the transaction as it is.
 func (t *Txn) commit(ctx context.Context) (TxnResult, error) {
 	request, err := t.request()
 	if err != nil {
 		return TxnResult{}, err
 	}
+	m, err := t.client.WaitMap(ctx)
+	if err != nil {
+		return TxnResult{}, err
+	}
+	isUndoable := !t.independently && m.Level >= protocol.Level9
+	if isUndoable {
+		request.Ops, request.Otherwise = wire.RequireSuccess(request.Ops), wire.RequireSuccess(request.Otherwise)
+	}
 	response, err := t.client.await(ctx, &pendingCall{call: routing.Call{Request: request, Blind: t.skipsVersions}})
 	if err != nil {
 		return TxnResult{}, err
 	}
-	executedOps := t.thenOps
+	response = wire.WithCommandFailure(request, response)
+	ops, sentOps := t.thenOps, request.Ops
 	if !response.GetCompared() {
-		executedOps = t.elseOps
+		ops, sentOps = t.elseOps, request.Otherwise
 	}
-	results, err := opResults(executedOps, response.GetResults())
+	if response.GetUndone() {
+		return TxnResult{}, firstFailure(ops, response.GetFailures())
+	}
+	results, err := opResults(ops, response.GetResults())
 	if err != nil {
 		return TxnResult{}, err
 	}
-	return TxnResult{Succeeded: response.GetCompared(), Results: results, Shards: t.shards()}, nil
+	result := TxnResult{Succeeded: response.GetCompared(), Results: results, Shards: t.shards()}
+	// Reads and single operations are not undone, because they have changed nothing if they fail.
+	if err := result.Err(); err != nil && isUndoable && !wire.MayApplyInPart(sentOps) {
+		return TxnResult{}, err
+	}
+	return result, nil
 }
 
 func (t *Txn) request() (*flotillav1.Request, error) {

@@ -76,7 +76,7 @@ func setCommand(put *flotillav1.Put) Op {
 // queue adds a command that writes when the transaction commits. It copies the arguments, and does nothing if there are
 // none. call is the name of the public method.
 func (tx *Tx) queue(call, name, key string, args ...any) {
-	tx.warnIfLate(call)
+	tx.mustBeRunning(call)
 	if len(args) == 0 {
 		return
 	}
@@ -179,7 +179,7 @@ func (tx *Tx) groupOf(m *shardmap.Map, key []byte) raft.GroupID {
 
 // checkVersions returns errConflict if a key does not have the version of its check.
 func (tx *Tx) checkVersions(checks []*flotillav1.Compare) error {
-	keys, _, err := (&Txn{client: tx.client, compares: checks}).readKeys(tx.ctx)
+	keys, _, err := tx.client.readCompared(tx.ctx, checks)
 	if err == nil && firstUnmet(checks, keys) != nil {
 		return errConflict
 	}
@@ -190,7 +190,7 @@ func (tx *Tx) checkVersions(checks []*flotillav1.Compare) error {
 func (tx *Tx) commitCommands(versionChecks []*flotillav1.Compare) error {
 	// A request with commands can compare only versions. So evaluate the conditions here, and require that their keys
 	// do not change.
-	keys, conditionChecks, err := (&Txn{client: tx.client, compares: tx.conditions}).readKeys(tx.ctx)
+	keys, conditionChecks, err := tx.client.readCompared(tx.ctx, tx.conditions)
 	if err != nil {
 		return err
 	}

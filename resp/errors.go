@@ -118,7 +118,7 @@ func codeText(code flotillav1.Code, kind refusals.Kind, message string) string {
 	case flotillav1.Code_MOVED:
 		return notApplied + cmp.Or(message, "the shard is moving")
 	case flotillav1.Code_INVALID:
-		if kind == refusals.Denied || kind == refusals.ReadOnly {
+		if kind == refusals.Denied || kind == refusals.ReadOnly || kind == refusals.WrongType {
 			return message // It begins with Redis's code.
 		}
 		if kind == refusals.Damaged {

@@ -204,10 +204,12 @@ func (j *job) needsLeader(queued []queued, keys []watchedKey) bool {
 	return isWatchedRead && len(pipeline.DistinctShards(shards)) > 1
 }
 
-// needsLeaderForKeys reports whether a command cannot be expressed as operations, because it names an impossible key.
-// Below feature level 2 no leader runs commands, so the operations are refused.
+// needsLeaderForKeys reports whether a command cannot be expressed as operations, because it names an impossible key or
+// may write a virtual etcd. Below feature level 2 no leader runs commands, so the operations are refused.
 func (j *job) needsLeaderForKeys(cmd *command, args [][]byte, db int) bool {
-	return cmd.namesImpossibleKey(db, args) && j.shards() > 0 && j.c.server.allowsCrossShard()
+	// As operations, the writes of its other keys would take effect.
+	mayWriteEtcd := db == 0 && slices.ContainsFunc(args, keyname.MayBeEtcd) && cmd.Has("write")
+	return (mayWriteEtcd || cmd.namesImpossibleKey(db, args)) && j.shards() > 0 && j.c.server.allowsCrossShard()
 }
 
 // start runs the handler of the job's command. If atLeader is true, the command is sent to the leader even if it could

@@ -108,7 +108,9 @@ func toTxnRequest(entry *machine.ProgramBatch) *flotillav1.Request {
 			bytes += opBytes + len(c.Key)
 		}
 		for i := range part.Ops {
-			q.Ops = append(q.Ops, wireOp(&part.Ops[i]))
+			op := wireOp(&part.Ops[i])
+			op.ReplacesEtcd = part.Ops[i].ReplacesEtcd
+			q.Ops = append(q.Ops, op)
 			bytes += opBytes + len(part.Ops[i].Key) + len(part.Ops[i].Value)
 		}
 	}

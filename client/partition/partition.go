@@ -100,7 +100,7 @@ func (p *Partition) checkLease() {
 }
 
 // Commit runs operations on any keys as one transaction, if Held is true. Otherwise it writes nothing, and the error
-// matches client.ErrNotHeld. If an operation fails, the others still take effect, and the error is a *client.OpError.
+// matches client.ErrNotHeld. If an operation fails, the error is a *client.OpError; see client.Txn.
 //
 // After client.ErrNotHeld or client.ErrUnknownOutcome, the state in memory may be outdated, so Commit calls Reopen. To
 // make that rare, it does not give up when ctx ends during the request. The client's Options.Timeout applies instead.

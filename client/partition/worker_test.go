@@ -398,10 +398,10 @@ func TestAnUnknownOutcomeReopensThePartition(t *testing.T) {
 		// Neither an impatient caller nor an operation that fails is a reason to load the partition again.
 		ctx, cancel := context.WithTimeout(t.Context(), time.Microsecond)
 		defer cancel()
-		results, err := p.Commit(ctx, client.IncrOp("n", 1), client.PutOp("n", nil, client.IfAbsent()))
+		_, err = p.Commit(ctx, client.IncrOp("n", 1), client.PutOp("n", nil, client.IfAbsent()))
 		wantError(t, err, client.ErrConditionFailed, "operation 1")
-		if len(results) != 2 || results[0].Number != 2 || p.Err() != nil {
-			t.Errorf("got the results %v, and the partition's error is %v; want the number 2, and no error", results, p.Err())
+		if results, err := p.Commit(t.Context(), client.IncrOp("n", 1)); err != nil || results[0].Number != 2 {
+			t.Errorf("got the results %v and the error %v, want the number 2: the failed commit must change nothing", results, err)
 		}
 	})
 }

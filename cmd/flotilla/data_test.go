@@ -11,6 +11,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 )
 
 // endlessInput is an input that never ends.
@@ -73,6 +75,30 @@ func TestTxnPrintsResults(t *testing.T) {
 	}
 }
 
+func TestATxnIsUndoneOnANode(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Bootstrap(1, smallShape)
+		c.mustRun("put a 100", "put b 20.50")
+		for _, want := range []struct {
+			flags []string
+			code  int
+			text  string
+		}{
+			{nil, exitFailed, "nothing was changed"},
+			{[]string{"--independently", "--all-or-nothing"}, exitUsage, "independently"},
+			{[]string{"--independently"}, exitOK, "a 70\n"},
+		} {
+			var out strings.Builder
+			args := append([]string{"txn", "--server=" + c.GRPC(0), "incr a -30", "incr b 30"}, want.flags...)
+			code := execute(t.Context(), rootCommandOf(&cli.Globals{Cluster: admin.Client{Dial: c.dial}}), args, nil, &out, &out)
+			if code != want.code || !strings.Contains(out.String(), want.text) || strings.Contains(out.String(), "warning") {
+				t.Errorf("with %q: exit %d, %s; want %d and %q", want.flags, code, &out, want.code, want.text)
+			}
+		}
+	})
+}
+
+// The stub is below feature level 9.
 func TestTxnWithAnOperationThatFails(t *testing.T) {
 	s := newKVStub(t)
 	runCommand(t, "txn", "--server", s.addr, "put a 100", "put b 20.50")

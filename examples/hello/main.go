@@ -21,7 +21,7 @@ func main() {
 	check(err)
 	// Both keys change in one step, and only once, even if the client has to retry.
 	sale := c.Txn().Then(client.IncrOp("stock", -3), client.IncrOp("sold", 3))
-	result, err := sale.AllOrNothing().Commit(ctx)
+	result, err := sale.Commit(ctx)
 	check(err)
 	fmt.Println(result.Results[0].Number, "in stock; the sale used", result.Shards, "shards")
 }

@@ -12,7 +12,7 @@ func allMutants() []*mutant {
 		failoverMutants(), notificationMutants(),
 		watchedKeyMutants(),
 		scriptMutants(),
-		txnMutants(), bundleMutants(), batchMutants(), spreadMutants(), frameMutants(),
+		txnMutants(), undoneMutants(), bundleMutants(), batchMutants(), spreadMutants(), frameMutants(),
 		lineMutants(), readRuleMutants(), collectionMutants(), fieldMutants(), probationMutants(), joiningMutants(), fileMutants(), wrongCopyMutants(),
 		voteMutants(), lostWriteMutants(), speedMutants(), reliefMutants(), maintenanceMutants(), verificationMutants(),
 		stringMutants(), backupMutants(), insertMutants(), slipMutants(), importMutants(), importFileMutants(),

@@ -33,7 +33,7 @@ func batchMutants() []*mutant {
 		{
 			name:    "decision-repeats-a-program",
 			breaks:  "a transaction that commits programs has no effect if one of them already has a response",
-			changes: in("shardkv/internal/machine/txn.go", "		verdict = VerdictCompareFailed\n	}\n	err = errors.Join", "		_ = verdict\n	}\n	err = errors.Join"),
+			changes: in("shardkv/internal/machine/txn.go", "		verdict = VerdictCompareFailed\n	}\n	if err := errors.Join", "		_ = verdict\n	}\n	if err := errors.Join"),
 			killers: by(machine, "TestADecisionAnswersPrograms"),
 		},
 		{

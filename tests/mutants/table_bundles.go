@@ -59,7 +59,7 @@ func bundleMutants() []*mutant {
 		{
 			name:    "bundle-scatters-after-a-cancel",
 			breaks:  "a cancelled call does not make the other writes of a hot key queue one by one",
-			changes: in(glue, "case hasLostMember:", "case hasLostMember && false:"),
+			changes: in(glue, "case hasLostMember,", "case hasLostMember && false,"),
 			killers: by(routing, "TestCancelledWritesDoNotScatterTheOtherMembers"),
 		},
 		{

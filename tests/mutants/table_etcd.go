@@ -243,7 +243,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-flush-deletes-etcds",
 			breaks:  "from level 4 on, FLUSHALL and FLUSHDB spare virtual etcds",
-			changes: in("shardkv/internal/machine/flush.go", "if isFlush && !o.clearsVirtualEtcds &&", "if false && isFlush && !o.clearsVirtualEtcds &&"),
+			changes: in("shardkv/internal/machine/flush.go", "case isFlush && level >= protocol.Level4:", "case isFlush && level >= protocol.Level9:"),
 			killers: append(by("./shardkv/internal/machine", "TestAFlushSparesEtcds"), by("./node", "TestEtcdForItsClients")...),
 		},
 	}

@@ -13,7 +13,7 @@ func txnMutants() []*mutant {
 		{
 			name:    "forecast-ignores-removals",
 			breaks:  "a forecast sees the earlier operations of its transaction",
-			changes: in("shardkv/internal/machine/forecast.go", "{ f.written[string(storeKey)] = nil }", "{}"),
+			changes: in("shardkv/internal/machine/effects.go", "x.forecast.set(x.storeKey(key), nil)", ""),
 			killers: by(machine, "TestAForecastIsWhatResolveReturns"),
 		},
 		{
@@ -103,7 +103,7 @@ func txnMutants() []*mutant {
 		{
 			name:    "torn-read-is-reported",
 			breaks:  "AllOrNothing reports a result without a commit only from a snapshot",
-			changes: in("client/txn_allornothing.go", "response.GetGroup() != 0", "true"),
+			changes: in("client/txn_preread.go", "response.GetGroup() != 0", "true"),
 			killers: by("./client", "TestAllOrNothingReportsNothingFromATornRead"),
 		},
 		{

@@ -21,6 +21,8 @@ type BundleCounts struct {
 	Alone, Lost int
 	// InDoubt counts the members that ended with an unknown outcome.
 	InDoubt int
+	// Undone counts the members with an operation that has failed.
+	Undone int
 }
 
 func (c *BundleCounts) add(o BundleCounts) {
@@ -29,6 +31,7 @@ func (c *BundleCounts) add(o BundleCounts) {
 	c.InDoubt += o.InDoubt
 	c.Alone += o.Alone
 	c.Lost += o.Lost
+	c.Undone += o.Undone
 }
 
 // burstRole is the part of a txn that only those of bursts use.

@@ -171,6 +171,7 @@
 //	                       respects their real-time order (txn_check.go)
 //	One Moment             all reads of a transaction see the same point in time: money that moves between
 //	                       accounts is never lost or doubled (txn_check.go)
+//	All or Nothing         a transaction is undone exactly if an operation of its branch fails (undone.go)
 //	Backup                 a backup can be rebuilt, and holds the keys of one point in an order of all
 //	                       transactions that respects each client's own order (backup.go, txn_check.go)
 //	Held Clock             no replica of a standby lacks a key that expires after its held clock (standby.go)

@@ -51,6 +51,8 @@ func (h *history) ended(now time.Duration, o *op, d routing.Delivery) {
 		return
 	}
 	switch f := d.Failure; {
+	case d.Response.GetUndone():
+		o.finish(now, outcomeFailed)
 	case f == nil:
 		o.finish(now, outcomeOK)
 		if o.kind == opTxn {

@@ -26,7 +26,6 @@ var clientTrips = []tripRow{
 	{"Client.Get, 16 callers", 1.2, 2.2, func(l *tripLab) { l.meanOf(16, func() { l.ok(l.kv.Get(l.ctx, l.tags[0])) }) }},
 
 	{"Txn.Commit, two groups", 3, 5, func(l *tripLab) { l.ok(l.sale().Commit(l.ctx)) }},
-	{"Txn.AllOrNothing, two groups", 4, 7, func(l *tripLab) { l.ok(l.sale().AllOrNothing().Commit(l.ctx)) }},
 
 	{"Client.Lock", 2, 5, func(l *tripLab) { l.endAndUnlock(l.kv.Lock(l.ctx, l.prefix)) }},
 }

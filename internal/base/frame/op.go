@@ -24,6 +24,8 @@ const (
 	AnyType
 	KeepTTL
 	Previous
+	// MustSucceed makes the group refuse the command if the operation would fail. Below level 9 it is ignored.
+	MustSucceed
 )
 
 // optionalFieldsFlag marks an operation or a result whose optional fields are present.

@@ -200,6 +200,9 @@ func decodeOwner(b []byte) (owner []byte, ok bool) {
 // EtcdPrefix is the prefix of the keys of all etcd clusters that Flotilla emulates. They are in database 0.
 const EtcdPrefix = "etcd:{"
 
+// MayBeEtcd reports whether a stored name begins like the key of a virtual etcd. Ordinary keys may do so too.
+func MayBeEtcd(name []byte) bool { return bytes.HasPrefix(name, []byte(EtcdPrefix)) }
+
 // DatabaseCount is the number of databases.
 const DatabaseCount = 16
 

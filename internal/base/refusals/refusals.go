@@ -26,6 +26,7 @@ const (
 	NodeRemoved    = flotillav1.RefusalDetail_NODE_REMOVED
 	ShardNotLost   = flotillav1.RefusalDetail_SHARD_NOT_LOST
 	Limited        = flotillav1.RefusalDetail_LIMITED
+	WrongType      = flotillav1.RefusalDetail_WRONG_TYPE
 )
 
 // Detail returns the wire form of a kind without subjects.

@@ -70,7 +70,9 @@ func toFrameOp(op *flotillav1.Op, out *frame.Op) bool {
 			Key: p.GetKey(), Value: p.GetValue(), Condition: byte(p.GetCondition()), Version: p.GetVersion(),
 			Expected: p.GetExpected(), TTL: p.GetTtlMs(), ExpireAt: p.GetExpireAtMs(),
 		}
-		return p.GetType() == 0 && flotillav1.Put_Condition(out.Condition) == p.GetCondition()
+		if p.GetType() != 0 || flotillav1.Put_Condition(out.Condition) != p.GetCondition() {
+			return false
+		}
 	case *flotillav1.Op_Delete:
 		flags := flagIf(o.Delete.GetPrevious(), frame.Previous)
 		*out = frame.Op{Kind: frame.Delete, Flags: flags, Key: o.Delete.GetKey(), Version: o.Delete.GetVersion()}
@@ -87,7 +89,8 @@ func toFrameOp(op *flotillav1.Op, out *frame.Op) bool {
 	default:
 		return false
 	}
-	return true
+	out.Flags |= flagIf(op.MustSucceed, frame.MustSucceed)
+	return !op.ReplacesEtcd
 }
 
 // AppendOps appends the operations of a command, which share its memory. ok is false if the command is malformed.
@@ -110,7 +113,7 @@ func AppendOps(ops []*flotillav1.Op, c frame.Command) (_ []*flotillav1.Op, ok bo
 // fromFrameOp is the inverse of toFrameOp.
 func fromFrameOp(o *frame.Op) *flotillav1.Op {
 	hasFlag := func(f frame.Flags) bool { return o.Flags&f != 0 }
-	op := new(flotillav1.Op)
+	op := &flotillav1.Op{MustSucceed: hasFlag(frame.MustSucceed)}
 	switch o.Kind {
 	case frame.Get:
 		op.Op = &flotillav1.Op_Get{Get: &flotillav1.Get{Key: o.Key, NoValue: hasFlag(frame.NoValue),

@@ -15,7 +15,7 @@ import (
 func isAllowedUnrouted(field protoreflect.Name) bool {
 	switch field {
 	case "id", "timeout_ms", "grace_ms", "patience_ms", "shard", "session", "consistency", "staleness_ms", "follower",
-		"compares", "ops", "otherwise", "times", "moment", "owner", "reply_bytes":
+		"compares", "ops", "otherwise", "times", "moment", "owner", "reply_bytes", "independently":
 		return true
 	}
 	return false

@@ -240,7 +240,9 @@ func (e *etcd) finishWrite(addedBytes int) {
 	e.save()
 }
 
+// newEtcd lets the current command change virtual etcds.
 func newEtcd(env *commands.Env, key *keyspace.Key) *etcd {
+	env.Space.GuardEtcds(false)
 	return &etcd{space: env.Space, key: key, now: env.Space.Now(), leaderSinceMs: env.LeadsSince, random: env.Random,
 		responseBytesLeft: limits.ProgramResultBytesMax, level: env.Level}
 }

@@ -19,6 +19,12 @@ type Guard interface {
 // Guard makes the space check each key with g from now on. A nil guard allows all keys.
 func (s *Space) Guard(g Guard) { s.guard = g }
 
+// ErrVirtualEtcd is the denial of GuardEtcds. Its text is an error reply of Redis.
+var ErrVirtualEtcd = errors.New("WRONGTYPE the key holds a virtual etcd, which only flotilla etcd delete can delete")
+
+// GuardEtcds says whether a program is denied from now on if it changes the key of a virtual etcd.
+func (s *Space) GuardEtcds(guards bool) { s.guardsEtcds = guards }
+
 // Confine restricts programs that must be quick because other requests wait for them. From now on, a program is denied
 // if it calls TakesLong, or if it accesses a key for which the given function returns false.
 func (s *Space) Confine(allowsKey func(name []byte) bool) { s.allowsKey = allowsKey }
@@ -57,10 +63,16 @@ func (s *Space) guardedKey(name []byte) *Key {
 // checkChange asks the guard before a key changes. Pages need no check, because they change only together with their
 // key. Receipts (the replies that ONCE saves) need no check either, because the command itself does not write them.
 func (k *Key) checkChange() {
-	if s := k.space; s.guard != nil && s.denial == nil && !keyname.IsPage(k.name) {
+	s := k.space
+	if s.guard != nil && s.denial == nil && !keyname.IsPage(k.name) {
 		s.deny(s.guard.Change(k.name))
 	}
+	if s.guardsEtcds && k.isEtcd() {
+		s.deny(ErrVirtualEtcd)
+	}
 }
+
+func (k *Key) isEtcd() bool { return keyname.MayBeEtcd(k.name) && k.Kind() == KindEtcd }
 
 func (s *Space) deny(err error) {
 	if s.denial == nil {

@@ -86,7 +86,7 @@ func (s *Space) Flush(allDatabases, keepVirtualEtcds bool) {
 	}
 	for _, prefix := range prefixes {
 		for _, k := range s.list(prefix, MatchAll) {
-			if !keepVirtualEtcds || !bytes.HasPrefix(k.name, []byte(keyname.EtcdPrefix)) || k.Kind() != KindEtcd {
+			if !keepVirtualEtcds || !k.isEtcd() {
 				k.Delete()
 			}
 		}

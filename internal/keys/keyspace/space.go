@@ -92,6 +92,8 @@ type Space struct {
 
 	// guard is nil if all keys may be used.
 	guard Guard
+	// guardsEtcds is set by GuardEtcds.
+	guardsEtcds bool
 	// denial is the first refusal in the current program.
 	denial error
 	// allowsKey reports whether a program may access a key. It is nil unless Confine was called.

@@ -103,7 +103,8 @@ func (g *Group) prepare(r *Request, c *machine.Prepare) {
 		txn.inDoubt.grace = r.Txn.Grace
 		txn.inDoubt.yields = r.Txn.Yields
 		txn.inDoubt.postpone(g.now.Time)
-		a := &machine.Answer{Verdict: txn.intent.Verdict, ResultBytes: txn.intent.ResultBytes, Moment: g.replica.Moment()}
+		a := txn.intent.Answer()
+		a.Moment = g.replica.Moment()
 		g.answer(Answer{Request: r, Result: a})
 	case len(c.Parts) == 0:
 		g.fail(r, refusal(Locked, "the group has no locks of this transaction yet"))

@@ -26,6 +26,12 @@ type Answer struct {
 	ReadOnly bool
 	// Damaged is set with CodeInvalid if a part of a value is lost.
 	Damaged bool
+	// WrongType is set with CodeInvalid if a Redis command would change the key of a virtual etcd.
+	WrongType bool
+	// Undone is set with CodeInvalid if an operation with MustSucceed would fail. Compared then tells the branch.
+	Undone bool
+	// Failures is set with Undone, and in the answer to a Prepare. It has only those of this group.
+	Failures []Failure
 	// Locked is set with CodeBusy if a transaction has locked one of the keys.
 	Locked bool
 	// MustSplit is set with CodeBusy if the programs of a batch must be proposed separately.
@@ -94,11 +100,18 @@ func closedAnswer(message string) *Answer {
 	return &Answer{Outcome: OutcomeNotApplied, Message: message}
 }
 
+// closed returns the answer that is recorded for a refusal, so that a retry of the refused write cannot take effect.
+func (a *Answer) closed() *Answer {
+	return &Answer{Outcome: OutcomeNotApplied, Message: a.Message, Compared: a.Compared, Undone: a.Undone, Failures: a.Failures}
+}
+
 // Flags of an encoded answer.
 const (
 	answerCompared = 1
 	// answerClosed marks a closed sequence number, whose write never takes effect.
-	answerClosed  = 2
+	answerClosed = 2
+	// answerUndone means that failures follow the message of a closed number.
+	answerUndone  = 4
 	resultExisted = 1
 	// resultOmitted marks the result of a failed condition whose value was too large to be recorded.
 	resultOmitted = 2
@@ -120,9 +133,12 @@ func (a *Answer) encode(e *encoder, head answerHead) {
 	e.uint(head.writes)
 	e.uint(head.seq)
 	e.uint(head.lowest)
-	e.byte(bitIf(a.Compared, answerCompared) | bitIf(a.Outcome == OutcomeNotApplied, answerClosed))
+	e.byte(bitIf(a.Compared, answerCompared) | bitIf(a.Outcome == OutcomeNotApplied, answerClosed) | bitIf(a.Undone, answerUndone))
 	if a.Outcome == OutcomeNotApplied {
 		e.bytes([]byte(a.Message))
+		if a.Undone {
+			encodeFailures(e, a.Failures)
+		}
 		return
 	}
 	e.uint(uint64(len(a.Results)))
@@ -176,6 +192,10 @@ func decodeAnswer(b []byte) (a *Answer, head answerHead, err error) {
 	if flags&answerClosed != 0 {
 		a.Outcome = OutcomeNotApplied
 		a.Message = string(d.bytes())
+		if flags&answerUndone != 0 {
+			a.Undone = true
+			a.Failures = decodeFailures(&d)
+		}
 		return a, head, d.checkEnd()
 	}
 	for range d.count() {

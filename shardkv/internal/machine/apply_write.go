@@ -56,8 +56,7 @@ func applyOnce(m *Machine, b *statestore.Batch, w *Write, sh *Shard) (*Answer, e
 	omitLargeValue(w, a)
 	recorded := a
 	if a.Refused != CodeOK {
-		// Close the sequence number, so that a retry of the refused write cannot take effect.
-		recorded = closedAnswer(a.Message)
+		recorded = a.closed()
 	}
 	return a, m.recordAnswer(b, sess, n, recorded)
 }
@@ -94,7 +93,7 @@ func (m *Machine) runWrite(b *statestore.Batch, w *Write, sh *Shard) (*Answer, e
 	defer func() { m.scratch.workBytes += x.bytesRead }()
 	compared := true
 	for _, c := range w.Compares {
-		holds, err := x.holds(c)
+		holds, err := x.compareHolds(c)
 		if err != nil {
 			return nil, err
 		}
@@ -113,6 +112,13 @@ func (m *Machine) runWrite(b *statestore.Batch, w *Write, sh *Shard) (*Answer, e
 	}
 	if overLimit != "" {
 		return Refuse(CodeInvalid, overLimit), nil
+	}
+	switch failure, err := x.try(branch); {
+	case err != nil:
+		return nil, err
+	case failure != nil:
+		failure.InOtherwise = !compared
+		return undone(compared, []Failure{*failure}), nil
 	}
 	if sh.yieldsToClears(m.state.Level) {
 		if err := x.endExportForLargeClears(branch); err != nil {

@@ -435,7 +435,7 @@ func (m *Machine) clearShard(b *statestore.Batch, sh *Shard) (*Answer, error) {
 	hadWaiter := m.scratch.hasWaiter
 	m.scratch.hasWaiter = false
 	defer func() { m.scratch.hasWaiter = hadWaiter }()
-	a, err := m.applyWrite(b, &Write{Shard: sh.ID, Ops: []Op{{Kind: OpClear, clearsVirtualEtcds: true}}})
+	a, err := m.applyWrite(b, &Write{Shard: sh.ID, Ops: []Op{{Kind: OpClear, ReplacesEtcd: true}}})
 	if err != nil {
 		return nil, err
 	}

@@ -214,6 +214,10 @@ func (m *Machine) removeInternalRecord(b *statestore.Batch, sh *Shard, name []by
 // storedRange is a range of stored keys, hi excluded.
 type storedRange struct{ lo, hi []byte }
 
+func (r storedRange) contains(storeKey string) bool {
+	return string(r.lo) <= storeKey && storeKey < string(r.hi)
+}
+
 // visibleRanges returns the store ranges of the keys in a span. It excludes the reserved names, unless the span starts
 // among them.
 func (v *shardView) visibleRanges(s Span) []storedRange {

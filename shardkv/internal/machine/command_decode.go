@@ -157,6 +157,14 @@ func decodeOps(d *decoder, ops []Op) []Op {
 
 func decodeOp(d *decoder) Op {
 	o := Op{Kind: opKind(d.byte())}
+	if o.Kind == opMustSucceed {
+		o.MustSucceed = true
+		o.Kind = opKind(d.byte())
+	}
+	if o.Kind == opReplacesEtcd {
+		o.ReplacesEtcd = true
+		o.Kind = opKind(d.byte())
+	}
 	switch o.Kind {
 	case OpGet:
 		o.Key = d.bytes()

@@ -193,6 +193,12 @@ const (
 )
 
 func (o *Op) encode(e *encoder) {
+	if o.MustSucceed {
+		e.byte(byte(opMustSucceed))
+	}
+	if o.ReplacesEtcd {
+		e.byte(byte(opReplacesEtcd))
+	}
 	if o.Kind == OpExpire && o.ExpireIf != 0 {
 		e.byte(byte(opExpireIf))
 		e.byte(byte(o.ExpireIf))

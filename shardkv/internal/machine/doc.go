@@ -43,6 +43,8 @@
 //	record.go, keys.go, answer.go, codes.go                     stored records and answers, and their encoding
 //	machine.go, level.go, time.go                               applies entries, at the group's feature level and time
 //	apply_write.go, effects.go, operations.go, bounds.go        a write, its operations, its limits
+//	trial.go, forecast.go                                       running operations without an effect
+//	flush.go, etcd_guard.go                                     what clears and writes must spare
 //	exactly_once.go, session.go, slot.go, watermark.go          sessions and their recorded answers
 //	txn.go, txn_parts.go, txn_lock.go                           transactions on several shards, and the keys that they lock
 //	txn_command.go, txn_record.go                               their log entries and stored records
@@ -253,6 +255,7 @@
 // keys before Resolve, so what it found still holds then. Resolve runs the operations at the
 // group's time of Prepare. It creates versions, events for watches and the answer, as a write does.
 // From level 7 on, Prepare can return the results in advance, without their versions; see forecast.go.
+// From level 9 on, it reports the operations that must succeed but would fail; see trial.go.
 //
 // Decide never locks. It evaluates the home's compares, runs the home's part, and records the
 // answer. From then on the transaction has taken effect. The home's leader repeats Resolve to all
@@ -361,7 +364,7 @@
 //	         | compares | ops | otherwise, each a uv count followed by that many of
 //	compare  target 1 (0 exists, 1 absent, 2 version, 3 value, 4 content) | key bytes
 //	         | version uv (target 2) | value bytes (target 3) | digest bytes (target 4)
-//	op       kind 1, followed by
+//	op       from level 9 on: the byte 11 if it must succeed, and the byte 12 if it replaces an etcd | kind 1, followed by
 //	  1 get       key bytes | flags 1 (4 no value, 64 any type)
 //	  2 put       key bytes | value bytes | flags 1 (1 keep ttl, 2 previous, 32 typed, 128 shrinks) | type 1 (if typed)
 //	              | condition 1 (0 always, 1 absent, 2 present, 3 version, 4 value)
@@ -397,8 +400,8 @@
 //
 //	prepare  shard uv | client 8 | birth v | seq uv | lowest uv | home number | moment v | parts
 //	         | the byte 1, if it wants results (level 7)
-//	decide   shard uv | client 8 | birth v | seq uv | lowest uv | moment v | verdict 1
-//	         | participants numbers | parts
+//	decide   shard uv | client 8 | birth v | seq uv | lowest uv | moment v
+//	         | verdict 1 (from level 9 on, plus 64 if ops fail elsewhere, 128 if otherwise does) | participants numbers | parts
 //	resolve  number of the prepare | verdict 1 | moment v
 //	ask      number of the decide | moment v
 //	forget   numbers of decides | moment v
@@ -458,6 +461,7 @@
 //	'w' client 8 | birth 8                            the watermark of a compacted session: uv
 //	't' shard 4 | client 8 | birth 8 | seq 8          an intent, by the number of its prepare: home number | verdict 1
 //	                                                  | time of prepare v | lowest uv | most bytes of results uv | parts
+//	                                                  | from level 9 on: failures, left out if there are none
 //	'l' shard 4 | incarnation 8 | key                 (empty) an intent has locked that key
 //	'q' shard 4 | client 8 | birth 8 | seq 8          a decision, by the number of its decide: verdict 1 | participants numbers
 //	'p' begins at 8                                   a piece of a command that is not complete: number of the command uv | term uv | time v | data
@@ -466,12 +470,13 @@
 // a write need not read the record that it replaces.
 //
 //	answer   writes uv (the shard's count at that time) | seq uv | lowest uv (the session's at that time)
-//	         | flags 1 (1 compared, 2 closed)
-//	         closed: message bytes
+//	         | flags 1 (1 compared, 2 closed, 4 undone)
+//	         closed: message bytes | failures, if it is undone
 //	         otherwise count uv, and count times
 //	         status 1 | flags 1 (1 existed, 2 value left out) | value bytes | version uv | number v
 //	         | expiry v | count uv | pairs uv, each key bytes | value bytes | version uv
 //	         | expiry v | next bytes
+//	failures count uv, and count times: 1 if in otherwise | index uv | a result, as in an answer
 //
 // [Digest] tells whether two copies of a shard are equal. It depends neither on the slots in which answers are stored,
 // nor on leftovers.

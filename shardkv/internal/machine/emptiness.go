@@ -62,7 +62,7 @@ func (sh *Shard) content(b *statestore.Batch) (c content, err error) {
 		var r Record
 		r, err = decodeRecord(it.Value())
 		c = virtualEtcds
-		if r.Type&^(typeLarge|typeExpiringFields) != typeEtcd {
+		if !isEtcdType(r.Type) {
 			c = ordinaryKeys
 		}
 		ok = it.Next()

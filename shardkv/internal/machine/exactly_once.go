@@ -102,7 +102,8 @@ func (m *Machine) recordedAnswer(b *statestore.Batch, n writeNumber, answerRef k
 		return nil, fmt.Errorf("shard %d: slot %d of session %x holds the answer to write %d, not %d", n.shard.ID, answerRef.slot, n.id.Client, head.seq, n.seq)
 	}
 	if a.Outcome == OutcomeNotApplied {
-		a = Refuse(CodeInvalid, a.Message)
+		a.Outcome = OutcomeNotAsked
+		a.Refused = CodeInvalid
 	}
 	a.Replayed = true
 	return a, nil

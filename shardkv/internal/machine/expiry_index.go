@@ -23,7 +23,7 @@ const (
 
 // HoldsLease reports whether a stored name is that of a place in a named lock, a record of an owner, or a virtual etcd.
 func HoldsLease(name []byte) bool {
-	return isPlace(name) || keyname.IsOwnership(name) || bytes.HasPrefix(name, []byte(keyname.EtcdPrefix))
+	return isPlace(name) || keyname.IsOwnership(name) || keyname.MayBeEtcd(name)
 }
 
 // indexFor returns the index that gets a key's new entries.

@@ -55,6 +55,33 @@ func EndOf(r *Record) int64 {
 	return EarlierExpiry(r.Expires, int64(binary.BigEndian.Uint64(r.Value[len(r.Value)-expiriesBytes:])))
 }
 
+// isLapsed reports whether a record is a hash that is stored and has not expired, but that writes take for absent because
+// all its fields have expired. They do so from level 9 on.
+func (x *effects) isLapsed(r *Record) bool {
+	if r.Type != typeExpiringHash || x.machine.state.Level < protocol.Level9 || !r.liveAt(x.time) {
+		return false
+	}
+	isFound, _ := x.finds(r)
+	return !isFound
+}
+
+// find reads a key for a write. Unlike get, it does not find a lapsed hash.
+func (x *effects) find(key []byte) (r Record, exists bool, err error) {
+	r, exists, err = x.get(key)
+	return r, exists && !x.isLapsed(&r), err
+}
+
+// compareHolds evaluates a compare of a write or transaction. Unlike holds, it does not find a lapsed hash.
+func (x *effects) compareHolds(c Compare) (holds bool, err error) {
+	r, exists, err := x.get(c.Key)
+	if err != nil {
+		return false, err
+	}
+	// Sweeps and other programs compare the stored version.
+	isOfStoredKey := c.Target == compareContent || (c.Target == compareVersion && c.Version != 0)
+	return x.holdsFor(c, r, exists && (isOfStoredKey || !x.isLapsed(&r)))
+}
+
 // nextFieldExpiry returns r.FieldsDue(), or 0 below level 3. Older releases do not know typeExpiringFields, and all
 // replicas must store the same index entries.
 func (m *Machine) nextFieldExpiry(r *Record) int64 {

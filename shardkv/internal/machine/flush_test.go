@@ -26,6 +26,10 @@ func TestAFlushSparesEtcds(t *testing.T) {
 		"FLUSHDB":  {protocol.Level4, Span{Start: []byte{0}}, append(etcdKeys[:6:6], keyInDatabase3)},
 		"a prefix": {protocol.Level4, Span{Prefix: []byte("e")},
 			[]string{"a", "z", "\xff\xff", pageName("a"), pageName("\xff\xff"), keyInDatabase3}},
+		"a prefix at level 9": {protocol.Level9, Span{Prefix: []byte("e")},
+			append(etcdKeys[:6:6], "a", "z", "\xff\xff", pageName("a"), pageName("\xff\xff"), keyInDatabase3)},
+		"a range at level 9": {protocol.Level9, Span{Start: []byte("etcd:{b}"), End: []byte("etcd:{e}")},
+			slices.DeleteFunc(slices.Clone(allKeys), func(key string) bool { return key == "etcd:{c}" || key == pageName("etcd:{c}") })},
 		"at level 3": {protocol.Level3, Span{}, nil},
 	} {
 		x := startMove(t, epoch, plain(0, put("a", "")))

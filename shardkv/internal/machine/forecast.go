@@ -1,7 +1,8 @@
 package machine
 
 import (
-	"errors"
+	"maps"
+	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -21,38 +22,60 @@ const (
 	forecastReadBytesMax = 1 << 20
 )
 
-var errNoForecast = errors.New("the results are known only at Resolve")
-
 // forecast is a view with the writes that operations would have made so far. Their records have version 0.
 type forecast struct {
 	view
-	// written maps store keys to encoded records, or to nil after a removal.
-	written map[string][]byte
+	// written maps store keys to records, or to nil after a removal. Strings are not split into pages.
+	written map[string]*Record
+	// cleared lists the ranges that clears have deleted, before the writes in written.
+	cleared []storedRange
+	// hasPages is true if a write would have stored pages.
+	hasPages bool
+	// dropsWrites is true if nothing will be read any more.
+	dropsWrites bool
 }
 
 func (f *forecast) Get(storeKey []byte) (value []byte, ok bool, err error) {
-	if record, isWritten := f.written[string(storeKey)]; isWritten {
-		return record, record != nil, nil
+	r, isWritten := f.written[string(storeKey)]
+	switch {
+	case r != nil:
+		return append(r.appendHead(nil), r.Value...), true, nil
+	case isWritten, slices.ContainsFunc(f.cleared, func(c storedRange) bool { return c.contains(string(storeKey)) }):
+		return nil, false, nil
 	}
 	return f.view.Get(storeKey)
 }
 
-// store refuses to write pages, because they are read with iterators, which see only the batch.
-func (f *forecast) store(storeKey []byte, r Record) error {
-	if r.Type == typeStringPage || largestring.NeedsPages(len(r.Value)) {
-		return errNoForecast
+// store keeps the memory of the record's value.
+func (f *forecast) store(storeKey []byte, r Record) {
+	f.hasPages = f.hasPages || r.Type == typeStringPage || largestring.NeedsPages(len(r.Value))
+	if !f.dropsWrites {
+		f.set(storeKey, new(r))
 	}
-	f.written[string(storeKey)] = append(r.appendHead(nil), r.Value...)
-	return nil
 }
 
-func (f *forecast) remove(storeKey []byte) { f.written[string(storeKey)] = nil }
+// set records a write, or a removal if r is nil.
+func (f *forecast) set(storeKey []byte, r *Record) {
+	if f.written == nil {
+		f.written = make(map[string]*Record)
+	}
+	f.written[string(storeKey)] = r
+}
 
-// canRun reports whether the result of an operation is known. It is not if it depends on the version of an earlier
-// write. A splice reads the batch directly.
-func (f *forecast) canRun(o *Op, storeKey []byte) bool {
-	comparesVersion := o.Condition == putIfVersion || o.Version != 0
-	return o.Kind != OpSplice && (!comparesVersion || f.written[string(storeKey)] == nil)
+func (f *forecast) clear(ranges []storedRange) {
+	f.cleared = append(f.cleared, ranges...)
+	for _, c := range ranges {
+		maps.DeleteFunc(f.written, func(storeKey string, _ *Record) bool { return c.contains(storeKey) })
+	}
+}
+
+// comparesNewVersion reports whether an operation depends on the version of an earlier write, which is not known yet.
+func (f *forecast) comparesNewVersion(o *Op, storeKey []byte) bool {
+	if o.Condition != putIfVersion && o.Version == 0 {
+		return false
+	}
+	r := f.written[string(storeKey)]
+	return r != nil && r.Version == 0
 }
 
 // forecastResults returns the results that an intent will have if all compares of its transaction hold. It returns nil
@@ -61,18 +84,18 @@ func (m *Machine) forecastResults(b *statestore.Batch, intent *Intent) (results 
 	if intent.Verdict != VerdictComparesHold || intent.size > forecastBytesMax || intent.ResultBytes > forecastBytesMax {
 		return nil
 	}
-	f := &forecast{view: batchView{b}, written: make(map[string][]byte)}
+	f := &forecast{view: batchView{b}}
 	bytesRead := 0
 	for _, p := range intent.Parts {
 		x := m.scratch.effectsOn(b, m.shards[p.Shard], intent.Time, m)
 		x.view = f
 		x.forecast = f
 		for i := range p.Ops {
-			if o := &p.Ops[i]; !f.canRun(o, x.storeKey(o.Key)) || bytesRead+x.bytesRead > forecastReadBytesMax {
+			if o := &p.Ops[i]; o.Kind == OpSplice || f.comparesNewVersion(o, x.storeKey(o.Key)) || bytesRead+x.bytesRead > forecastReadBytesMax {
 				return nil
 			}
 			result, err := x.do(&p.Ops[i])
-			if err != nil {
+			if err != nil || f.hasPages { // Pages are read with iterators, which see only the batch.
 				return nil
 			}
 			results = append(results, result)

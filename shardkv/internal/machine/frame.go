@@ -69,6 +69,7 @@ func AppendOps(ops []Op, c frame.Command) (_ []Op, ok bool) {
 		op.AnyType = o.Flags&frame.AnyType != 0
 		op.KeepTTL = o.Flags&frame.KeepTTL != 0
 		op.ReturnPrevious = o.Flags&frame.Previous != 0
+		op.MustSucceed = o.Flags&frame.MustSucceed != 0
 		if o.Kind == frame.Expire {
 			op.ExpireIf = ExpireIf(o.Condition)
 		} else {
@@ -172,6 +173,14 @@ func (m *Machine) applyFrameCommand(b *statestore.Batch, c frame.Command, memory
 	}
 	if isLarge, err := m.returnsLargeValue(b, sh, ops); isLarge || err != nil {
 		return false, err
+	}
+	if m.state.Level >= protocol.Level9 && needsTrial(ops) {
+		x := m.scratch.effectsOn(b, sh, m.state.Time, m)
+		failure, err := x.try(ops)
+		m.scratch.workBytes += x.bytesRead
+		if failure != nil || err != nil {
+			return false, err
+		}
 	}
 	results := memory.results[:len(ops)]
 	if err := m.runIn(b, sh, m.state.Time, ops, results); err != nil {

@@ -29,7 +29,7 @@ var frozenImports = map[string]string{
 	"keyname":    "*",
 	"names":      "*", // a cache for reads, which entries only write to
 
-	"frame":       "AnyType Append BeginAnswer Command Commands CutAnswers Delete EndAnswer Expire Get Incr KeepTTL NoValue Op Previous Put RefusalTracker Result",
+	"frame":       "AnyType Append BeginAnswer Command Commands CutAnswers Delete EndAnswer Expire Get Incr KeepTTL MustSucceed NoValue Op Previous Put RefusalTracker Result",
 	"largestring": "Decode Head NeedsPages New Overwrite Trim Type",
 	"lockqueue":   "IsKey",
 	"oldtext":     "IsAborted IsWatermark",

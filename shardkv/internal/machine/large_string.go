@@ -90,7 +90,7 @@ func ReadString(view *statestore.View, shard shardmap.ShardID, inc Incarnation, 
 // readOld reads the current record of the operation's key. It assembles a large string only if the result may include
 // the value.
 func (x *effects) readOld(o *Op) (r Record, exists bool, err error) {
-	r, exists, err = x.get(o.Key)
+	r, exists, err = x.find(o.Key)
 	if err == nil && exists && o.returnsValue() {
 		r, err = x.loadString(o.Key, r)
 	}

@@ -22,6 +22,9 @@ const (
 	// opExpireIf is the encoding of an OpExpire with conditions. It never appears in Op.Kind.
 	opExpireIf
 	OpSplice
+	// These two precede the kind of an encoded operation that has the field of that name.
+	opMustSucceed
+	opReplacesEtcd
 )
 
 // operations says what each kind of operation does.
@@ -75,6 +78,9 @@ func isPlace(name []byte) bool {
 
 // level is the feature level that the operation needs.
 func (o *Op) level() uint32 {
+	if o.MustSucceed || o.ReplacesEtcd {
+		return protocol.Level9
+	}
 	if o.Type&^(typeLarge|typeExpiringFields) == typeOwnership {
 		return protocol.Level6
 	}

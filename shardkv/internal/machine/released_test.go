@@ -190,11 +190,11 @@ var releasedBytes = map[uint32]map[string]string{
 		"pieces":   "134190f0ebaa2569cdb5930406b3a53c",
 		"strings":  "1bd938c732677af5e7b433c348a44e8f",
 
-		"values":        "74b658773183c2bc394b6139f00e75e9",
-		"programs":      "8e6b3f054e94de7afc6f3d58c9f596ca",
+		"values":        "553aaf158d24ef38c7670e4fc20055e7",
+		"programs":      "33a5a113fc304c228ebc2b2348717e4c",
 		"steps":         "e98f713a7eb43f2f279273b107ce3343",
 		"closures":      "8492036267afc360b2e68c4608fc5a63",
-		"verifications": "923896316c57e9897c811d471a6412bf",
+		"verifications": "4a2e10fc253a59ed76d69b16506329ab",
 		"recoveries":    "bc42d55a2ec6a42b5e6509caeef5bf83",
 		"frames":        "0555026de7b17c40cc115084b1b1d608",
 		"watermarks":    "01630dbd06adf4a7978ebbc83a964b29",
@@ -203,6 +203,7 @@ var releasedBytes = map[uint32]map[string]string{
 		"large scans":   "69561ae309b799fb339663f7f1f53b15",
 		"backlogs":      "84f1e53fdade66cadea7c822174c6e8b",
 		"rare states":   "ec37ff0b16a5a0cd3381e23f70a23674",
+		"trials":        "c969cb74655c12329508f64592e428a9",
 	},
 }
 
@@ -234,6 +235,7 @@ var histories = []struct {
 	{"backlogs", protocol.Level6, recordBacklogs},
 	{"inserts", protocol.Level7, recordInserts},
 	{"rare states", protocol.Level7, recordRareStates},
+	{"trials", protocol.Level9, recordTrials},
 }
 
 // TestReleasedBytes applies a fixed sequence of commands at each level, and compares all stored

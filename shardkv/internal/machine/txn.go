@@ -40,12 +40,19 @@ type Intent struct {
 	Parts []TxnPart
 	// ResultBytes is an upper bound on the total size of the values in the results.
 	ResultBytes uint64
+	// Failures lists what would fail in the branches that the home may select. It must not select such a branch.
+	Failures []Failure
 	// PrepareIndex is the log index of the Prepare. It is 0 if the intent was loaded from the store.
 	PrepareIndex raft.Index
 	// lowest is the Session.Lowest of the Prepare.
 	lowest uint64
 	// size is the stored size in bytes.
 	size int
+}
+
+// Answer returns the answer to a repeated Prepare.
+func (intent *Intent) Answer() *Answer {
+	return &Answer{Verdict: intent.Verdict, ResultBytes: intent.ResultBytes, Failures: intent.Failures}
 }
 
 // Decision is the outcome of a transaction. The home group keeps it until all participants have confirmed it. A
@@ -196,7 +203,7 @@ func (m *Machine) intentBytesMax() int {
 func (m *Machine) prepare(b *statestore.Batch, c *Prepare) (*Answer, error) {
 	step := TxnNumber{Shard: c.Shard, ID: c.Session.ID, Seq: c.Session.Seq}
 	if intent := m.txns.intents[step]; intent != nil {
-		return &Answer{Verdict: intent.Verdict, ResultBytes: intent.ResultBytes}, nil
+		return intent.Answer(), nil
 	}
 	p, a, err := m.beginStep(b, step, c.Session.Lowest, c.Parts, nil)
 	if a != nil || err != nil {
@@ -218,6 +225,10 @@ func (m *Machine) prepare(b *statestore.Batch, c *Prepare) (*Answer, error) {
 	if overLimit != "" || err != nil {
 		return Refuse(CodeInvalid, overLimit), err
 	}
+	failures, err := p.tryPossibleBranches(verdict)
+	if err != nil {
+		return nil, err
+	}
 	s, a, err := m.openSession(b, p.number)
 	if s == nil {
 		return a, err
@@ -229,11 +240,12 @@ func (m *Machine) prepare(b *statestore.Batch, c *Prepare) (*Answer, error) {
 	}
 	s.pins++
 	parts, encodedParts := m.loss.partsToStore(m.lastWrites.index, c, verdict)
-	intent := &Intent{Number: step, Home: c.Home, Verdict: verdict, Time: m.state.Time, Parts: parts, ResultBytes: uint64(resultBytes), PrepareIndex: m.tracker.index, lowest: p.number.lowest}
+	intent := &Intent{Number: step, Home: c.Home, Verdict: verdict, Time: m.state.Time, Parts: parts, ResultBytes: uint64(resultBytes), Failures: failures, PrepareIndex: m.tracker.index, lowest: p.number.lowest}
 	m.storeIntent(b, intent, encodedParts)
 	a = m.scratch.newAnswer(0)
 	a.Verdict = verdict
 	a.ResultBytes = intent.ResultBytes
+	a.Failures = failures
 	if c.WantsResults && m.scratch.hasWaiter {
 		a.Results = m.forecastResults(b, intent)
 	}
@@ -297,19 +309,16 @@ func (m *Machine) decide(b *statestore.Batch, c *Decide) (*Answer, error) {
 	default:
 		verdict = VerdictCompareFailed
 	}
-	err = errors.Join(err, openErr)
-	if overLimit == "" && err == nil {
-		_, overLimit, err = p.checkBudget(verdict)
-	}
-	if err != nil {
+	if err := errors.Join(err, openErr); err != nil {
 		return nil, err
 	}
-	if overLimit != "" {
-		// Close the sequence number, so that a retry of the refused step cannot take effect.
+	switch abort, err := p.findObstacle(c, verdict, overLimit); {
+	case err != nil:
+		return nil, err
+	case abort != nil:
 		releaseSessions(numbers, programSessions)
-		a := Refuse(CodeInvalid, overLimit)
-		a.Verdict = VerdictAborted
-		return a, m.recordAnswer(b, s, p.number, closedAnswer(overLimit))
+		abort.Verdict = VerdictAborted
+		return abort, m.recordAnswer(b, s, p.number, abort.closed())
 	}
 	a, err = p.run(verdict, m.state.Time)
 	if err != nil {

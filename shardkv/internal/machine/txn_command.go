@@ -75,6 +75,8 @@ type Decide struct {
 	Moment  int64
 	// Verdict tells whether the compares of all participants hold.
 	Verdict Verdict
+	// OpsFail and OtherwiseFails are true if a participant has found a failure in that branch. They need level 9.
+	OpsFail, OtherwiseFails bool
 	// Participants has the number of each participant's Prepare.
 	Participants []TxnNumber
 	// Parts is sorted by shard.
@@ -228,11 +230,17 @@ func decodePrepare(d *decoder) *Prepare {
 	return c
 }
 
+// These flags share a byte with the verdict of a Decide.
+const (
+	decideOpsFail        = 64
+	decideOtherwiseFails = 128
+)
+
 func (c *Decide) encode(e *encoder) {
 	e.uint(uint64(c.Shard))
 	c.Session.encode(e)
 	e.int(c.Moment)
-	e.byte(byte(c.Verdict))
+	e.byte(byte(c.Verdict) | bitIf(c.OpsFail, decideOpsFail) | bitIf(c.OtherwiseFails, decideOtherwiseFails))
 	encodeTxnNumbers(e, c.Participants)
 	encodeTxnParts(e, c.Parts)
 	if len(c.Programs) > 0 {
@@ -241,7 +249,13 @@ func (c *Decide) encode(e *encoder) {
 }
 
 func decodeDecide(d *decoder) *Decide {
-	c := &Decide{Shard: shardmap.ShardID(d.uint()), Session: decodeSession(d), Moment: d.int(), Verdict: Verdict(d.byte()), Participants: decodeTxnNumbers(d), Parts: decodeTxnParts(d)}
+	c := &Decide{Shard: shardmap.ShardID(d.uint()), Session: decodeSession(d), Moment: d.int()}
+	verdict := d.byte()
+	c.Verdict = Verdict(verdict &^ (decideOpsFail | decideOtherwiseFails))
+	c.OpsFail = verdict&decideOpsFail != 0
+	c.OtherwiseFails = verdict&decideOtherwiseFails != 0
+	c.Participants = decodeTxnNumbers(d)
+	c.Parts = decodeTxnParts(d)
 	if len(d.b) > 0 {
 		c.Programs = decodePrograms(d)
 	}

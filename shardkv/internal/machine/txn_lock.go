@@ -87,8 +87,9 @@ func (p *TxnPart) EachName(visit func(key []byte, span *Span) bool) bool {
 func (m *Machine) storeIntent(b *statestore.Batch, intent *Intent, encodedParts []byte) {
 	e := m.scratch.resetEncoder()
 	intent.encodeHead(e)
-	b.SetJoined(intent.Number.key(kindIntent), e.b, encodedParts)
-	intent.size = len(e.b) + len(encodedParts)
+	tail := intent.withFailures(encodedParts)
+	b.SetJoined(intent.Number.key(kindIntent), e.b, tail)
+	intent.size = len(e.b) + len(tail)
 	m.trackIntent(intent, false /* restored */)
 	for i := range intent.Parts {
 		sh := m.shards[intent.Parts[i].Shard]

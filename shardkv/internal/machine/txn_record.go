@@ -60,10 +60,23 @@ func (intent *Intent) encodeHead(e *encoder) {
 	e.uint(intent.ResultBytes)
 }
 
+// withFailures returns an encoding that ends with the intent's parts, followed by its failures if it has any.
+func (intent *Intent) withFailures(encoded []byte) []byte {
+	if len(intent.Failures) == 0 {
+		return encoded
+	}
+	e := encoder{b: slices.Clip(encoded)}
+	encodeFailures(&e, intent.Failures)
+	return e.b
+}
+
 // decodeIntent returns an intent that shares memory with b.
 func decodeIntent(n TxnNumber, b []byte) (*Intent, error) {
 	d := decoder{b: b}
 	intent := &Intent{Number: n, Home: decodeTxnNumber(&d), Verdict: Verdict(d.byte()), Time: d.int(), lowest: d.uint(), ResultBytes: d.uint(), Parts: decodeTxnParts(&d), size: len(b)}
+	if len(d.b) > 0 {
+		intent.Failures = decodeFailures(&d)
+	}
 	return intent, d.checkEnd()
 }
 

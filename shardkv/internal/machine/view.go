@@ -231,7 +231,7 @@ func (p *page) add(key, stored []byte) error {
 	return nil
 }
 
-// holds evaluates a compare of a log entry. It sees a lapsed hash, because sweeps and other programs compare what is stored.
+// holds evaluates a compare on what is stored, so it sees a lapsed hash.
 func (v *shardView) holds(c Compare) (bool, error) {
 	r, exists, err := v.get(c.Key)
 	if err != nil {

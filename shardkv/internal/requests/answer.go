@@ -45,10 +45,19 @@ func EncodeAnswer(a *machine.Answer, id uint64) *flotillav1.Response {
 	r.Verdict = flotillav1.Txn_Verdict(a.Verdict)
 	r.Moment = a.Moment
 	r.ResultBytes = a.ResultBytes
-	if a.ReadOnly {
+	r.Undone = a.Undone
+	for i := range a.Failures {
+		f := &a.Failures[i]
+		r.Failures = append(r.Failures, &flotillav1.OpFailure{Otherwise: f.InOtherwise, Index: uint32(f.Index), Result: new(flotillav1.Result)})
+		encodeResult(&f.Result, r.Failures[i].Result)
+	}
+	switch {
+	case a.ReadOnly:
 		r.Refusal = refusals.Detail(refusals.ReadOnly)
-	} else if a.Damaged {
+	case a.Damaged:
 		r.Refusal = refusals.Detail(refusals.Damaged)
+	case a.WrongType:
+		r.Refusal = refusals.Detail(refusals.WrongType)
 	}
 	return r
 }
@@ -76,6 +85,9 @@ const responseOverhead = 64
 // large.
 func ResponseBytes(r *flotillav1.Response) int {
 	size := responseOverhead + len(r.GetFrame()) + ResultsBytes(r.GetResults())
+	for _, f := range r.GetFailures() {
+		size += responseOverhead + len(f.GetResult().GetValue())
+	}
 	for _, p := range r.GetParts() {
 		size += responseOverhead + ResultsBytes(p.GetResults())
 	}

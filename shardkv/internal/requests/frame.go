@@ -25,6 +25,8 @@ type Frame struct {
 	Commands []byte
 	// Write is the log command for a frame of write operations, and nil for other frames.
 	Write *machine.Frame
+	// OpsLevel is the highest feature level that one of its operations needs.
+	OpsLevel uint32
 }
 
 // decodeFrame validates a request with a frame. u is the caller's user, nil if the caller is a node.
@@ -76,7 +78,9 @@ func (f *Frame) skipInvalid(sharding shardmap.Sharding, u *access.User) {
 		ops, ok = machine.AppendOps(ops[:0], c)
 		if !ok || !matchesHead(c, ops, sharding) || !permits(u, c) {
 			invalidPositions = append(invalidPositions, i)
+			continue
 		}
+		f.OpsLevel = max(f.OpsLevel, machine.LevelOf(ops))
 	}
 	if invalidPositions == nil {
 		return

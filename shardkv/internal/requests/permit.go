@@ -94,6 +94,9 @@ func accessForWrite(returnsValue bool) catalog.Use {
 }
 
 func permitOp(u *access.User, op *flotillav1.Op) *access.Refusal {
+	if op.GetReplacesEtcd() {
+		return access.RefuseNodeOnly(u.Name, "this operation")
+	}
 	if isOwnLease(u.Name, op.GetGet().GetKey()) || renewsOwnLease(u.Name, op) {
 		return nil
 	}

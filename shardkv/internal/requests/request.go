@@ -259,6 +259,14 @@ func (c *checker) ops(encoded []*flotillav1.Op) []machine.Op {
 }
 
 func (c *checker) op(encoded *flotillav1.Op) machine.Op {
+	op := c.plainOp(encoded)
+	op.MustSucceed = encoded.GetMustSucceed()
+	op.ReplacesEtcd = encoded.GetReplacesEtcd()
+	return op
+}
+
+// plainOp decodes the fields that depend on the kind of an operation.
+func (c *checker) plainOp(encoded *flotillav1.Op) machine.Op {
 	switch w := encoded.GetOp().(type) {
 	case *flotillav1.Op_Get:
 		return machine.Op{Kind: machine.OpGet, Key: c.key(w.Get.GetKey()), NoValue: w.Get.GetNoValue(), AnyType: w.Get.GetAnyType()}

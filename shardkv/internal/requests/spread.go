@@ -52,6 +52,9 @@ func decodeSpread(q *flotillav1.Request, r Request, sharding shardmap.Sharding) 
 		c.shard = spreadOp.Shard
 		ops[i] = c.op(q.Ops[spreadOp.Index])
 		c.hasWrites = c.hasWrites || !ops[i].IsReadOnly()
+		if ops[i].MustSucceed {
+			return Request{}, errors.New("a spread request must not have must_succeed")
+		}
 	}
 	switch {
 	case c.shard != r.Shard:

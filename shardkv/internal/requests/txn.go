@@ -90,6 +90,9 @@ func (t *TxnStep) SetMoment(moment int64) {
 
 // Level is the feature level that the step needs.
 func (t *TxnStep) Level() uint32 {
+	if d, isDecide := t.Command.(*machine.Decide); isDecide && (d.OpsFail || d.OtherwiseFails) {
+		return protocol.Level9
+	}
 	level := uint32(protocol.Level2)
 	for _, p := range t.Parts() {
 		level = max(level, machine.LevelOf(p.Ops), machine.LevelOf(p.Otherwise))
@@ -131,7 +134,8 @@ func decodeTxn(q *flotillav1.Request, r Request, sharding shardmap.Sharding) (Re
 		}
 	case flotillav1.Txn_DECIDE:
 		step.Command = &machine.Decide{Shard: r.Shard, Session: c.session(q.Session), Moment: q.Moment,
-			Verdict: c.verdict(t.Verdict, flotillav1.Txn_COMPARED), Participants: c.participants(t.Participants), Parts: c.parts(t.Parts), Programs: c.programs(t.Parts)}
+			Verdict: c.verdict(t.Verdict, flotillav1.Txn_COMPARED), OpsFail: t.OpsFail, OtherwiseFails: t.OtherwiseFails,
+			Participants: c.participants(t.Participants), Parts: c.parts(t.Parts), Programs: c.programs(t.Parts)}
 		// Each member has an operation at the home. The limit keeps a client from inflating the metric.
 		for _, p := range t.Parts {
 			step.Members += len(p.GetOps())

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
@@ -93,12 +94,30 @@ func (c *caller) write(ops ...client.Op) (_ []client.OpResult, isApplied bool, e
 	if hasFailingOp {
 		ops = append(ops, client.IncrOp(c.nameKey(), 1))
 	}
+	mustBeUndone := hasFailingOp && c.kv.Map().Level >= protocol.Level9 && c.random.IntN(2) == 0
+	txn := c.kv.Txn().Then(ops...)
+	if hasFailingOp && !mustBeUndone {
+		txn.Independently()
+	}
 	var r client.TxnResult
+	var failure *client.OpError
 	err = c.withDeadline(func(ctx context.Context) (err error) {
-		r, err = c.kv.Txn().Then(ops...).Commit(ctx)
+		if r, err = txn.Commit(ctx); errors.As(err, &failure) {
+			return nil
+		}
 		return err
 	})
+	if failure != nil {
+		if !mustBeUndone || failure.Index != len(ops)-1 || !errors.Is(failure, client.ErrNotAnInteger) {
+			c.violation("a write of %s has failed with %v", c.name, failure)
+		}
+		c.count(func(n *Counts) { n.Undone++ })
+		return nil, false, failure
+	}
 	isApplied = c.settle(err)
+	if isApplied && mustBeUndone {
+		c.violation("a write of %s has taken effect although one of its operations fails", c.name)
+	}
 	for i, result := range r.Results {
 		var wanted error
 		if hasFailingOp && i == len(ops)-1 {

@@ -11,6 +11,8 @@
 //	tallies   each write of one Go caller            it counts the writes that the caller knows to be applied
 //	names     nobody                                 each read returns the name of its own caller
 //
+// Some writes have an operation that fails. From feature level 9 on, half of these must change nothing.
+//
 // Some calls are cancelled or have short deadlines. No Go call may fail before its own context ends. After an unknown
 // outcome, its caller asks with Outcome. Some Redis callers are guests, who may only read records and names.
 package contended

@@ -84,6 +84,8 @@ type Counts struct {
 	// Applied, NotApplied and Expired count the answers of Outcome.
 	Applied, NotApplied, Expired int
 	Succeeded, Failed, Denied    int
+	// Undone counts the writes that have changed nothing, because one of their operations has failed.
+	Undone int
 }
 
 // Start starts a load on a cluster with at least three data groups. The test must call Finish.

@@ -37,7 +37,7 @@ shows some of them, and asks. If the standard input is no terminal, it deletes
 them at once.
 
 PREFIX is plain text, not a pattern. It must not be empty, and must not cover a
-virtual etcd. If you may read only some virtual etcds, only those are protected.
+virtual etcd.
 To delete keys with a prefix that contains * or begins with --, quote it:
 --keys quoted --prefix '"a*"'.
 

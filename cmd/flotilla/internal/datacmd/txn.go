@@ -18,7 +18,7 @@ import (
 func newTxnCommand(g *cli.Globals) *cobra.Command {
 	d := &dataFlags{Globals: g}
 	var conditions, elseOps []string
-	var allOrNothing bool
+	var allOrNothing, independently bool
 	var command *cobra.Command
 	command = d.add(&cobra.Command{
 		Use:   "txn OP...",
@@ -27,9 +27,8 @@ func newTxnCommand(g *cli.Globals) *cobra.Command {
 Otherwise run the operations in --else, and exit with 1. One line is printed
 for each result.
 
-If one operation fails, such as incr on a text, the others still take effect,
-and the exit code is 0. With --all-or-nothing, none takes effect then, and the
-exit code is 1.
+If one operation fails, such as incr on a text, none takes effect, and the exit
+code is 1. With --independently, the others take effect, and it is 0.
 
 Any keys can be used together. Keys with the same {tag} are in the same shard,
 which makes a transaction quicker.
@@ -39,7 +38,7 @@ An operation is one argument, so put quotes around it:
 A condition is one of:
   "KEY exists"   "KEY absent"   "KEY = VALUE"   "KEY version N"
 VALUE extends to the end of the argument and may contain spaces.`,
-		Example: `  flotilla txn --all-or-nothing 'incr account:ann -30' 'incr account:bob 30'
+		Example: `  flotilla txn 'incr account:ann -30' 'incr account:bob 30'
   flotilla txn 'get account:ann' 'get account:bob'
   flotilla txn --if '{cart}apples = 3' 'put {cart}apples 2' 'incr {cart}sold'`,
 		Args: cobra.ArbitraryArgs,
@@ -48,7 +47,9 @@ VALUE extends to the end of the argument and may contain spaces.`,
 		if err != nil {
 			return cli.NewUsageError(err)
 		}
-		if allOrNothing {
+		if independently {
+			t.Independently()
+		} else if allOrNothing {
 			t.AllOrNothing()
 		}
 		result, err := t.Commit(ctx)
@@ -68,9 +69,10 @@ VALUE extends to the end of the argument and may contain spaces.`,
 				return err
 			}
 		}
-		if result.Err() != nil && len(ops) > 1 {
+		if result.Err() != nil && !independently && len(ops) > 1 {
+			// An error would claim that nothing has changed.
 			fmt.Fprintln(command.ErrOrStderr(),
-				"warning: an operation has failed, and the others were not undone; see --all-or-nothing")
+				"warning: an operation has failed, and below feature level 9 the others are not undone; see --all-or-nothing")
 		}
 		if !result.Succeeded {
 			return errors.New("a condition did not hold: the operations were not run")
@@ -79,7 +81,9 @@ VALUE extends to the end of the argument and may contain spaces.`,
 	})
 	command.Flags().StringArrayVar(&conditions, "if", nil, "run the operations only if this `CONDITION` holds; can be repeated")
 	command.Flags().StringArrayVar(&elseOps, "else", nil, "run this `OP` instead if a condition does not hold; can be repeated")
-	command.Flags().BoolVar(&allOrNothing, "all-or-nothing", false, "change nothing if an operation would fail")
+	command.Flags().BoolVar(&allOrNothing, "all-or-nothing", false, "change nothing if an operation would fail (the default from feature level 9 on)")
+	command.Flags().BoolVar(&independently, "independently", false, "let the other operations take effect if one fails")
+	command.MarkFlagsMutuallyExclusive("all-or-nothing", "independently")
 	return command
 }
 

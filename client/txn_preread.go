@@ -15,53 +15,20 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
 )
 
-// AllOrNothing makes the operations take effect only if none of them fails. Otherwise Commit changes nothing, and
-// returns an *OpError. A GetOp or DeleteOp of a missing key does not count as a failure.
-//
-// Commit then reads the keys first, finds out whether the operations would succeed, and commits them on condition that
-// these keys have not changed. If one has, it begins again, and fails with ErrBusy when its time is up. So the user
-// must be allowed to read the keys, and the transaction is slow if many clients write them at once.
-//
-// Such a transaction cannot have a CommandOp: use Client.Eval, with a script that checks before it writes. After
-// ErrUnknownOutcome, Client.Outcome returns Applied if either Then or Else ran, and Refused if nothing changed.
-func (t *Txn) AllOrNothing() *Txn {
-	t.allOrNothing = true
-	return t
-}
-
-// OpError says which operation of a transaction has failed. errors.Is and errors.As find the reason.
-type OpError struct {
-	// Index is the position among the operations of Then, or of Else if a condition was false.
-	Index int
-	Key   string
-	// Err is the operation's error, as in OpResult.Err.
-	Err error
-}
-
-// Error names the operation, its key and the reason.
-func (e *OpError) Error() string {
-	return fmt.Sprintf("operation %d on %q: %v", e.Index, clip(e.Key), e.Err)
-}
-
-// Unwrap returns the reason.
-func (e *OpError) Unwrap() error { return e.Err }
-
-// Err returns an *OpError for the first operation that failed, or nil. The other operations have still taken effect. A
-// GetOp of a missing key does not count as a failure.
-func (r TxnResult) Err() error {
-	for i, result := range r.Results {
-		if result.Err != nil && !errors.Is(result.Err, ErrNotFound) {
-			return &OpError{Index: i, Key: result.Item.Key, Err: result.Err}
-		}
-	}
-	return nil
+// prereadTxn is a transaction that the client evaluates itself. It reads the keys, and commits on condition that they have
+// not changed.
+type prereadTxn struct {
+	*Txn
+	// predictsFailures is true for AllOrNothing below feature level 9, where groups cannot undo a transaction.
+	predictsFailures bool
 }
 
 var (
-	errAllOrNothingCommands = fmt.Errorf("%w: a transaction with AllOrNothing takes no CommandOp", ErrInvalid)
+	errAllOrNothingCommands = fmt.Errorf("%w: below feature level 9, a transaction with AllOrNothing takes no CommandOp", ErrInvalid)
 	errContended            = fmt.Errorf("%w: other clients have changed the keys each time", ErrBusy)
 	errUnpredictable        = fmt.Errorf("%w: with AllOrNothing it cannot follow a write of its key with ExpireAt", ErrInvalid)
 )
@@ -73,22 +40,17 @@ func (t *Txn) hasCommands() bool {
 	return slices.ContainsFunc(slices.Concat(t.thenOps, t.elseOps), func(op Op) bool { return op.wire.GetRun() != nil })
 }
 
-// readsFirst reports whether the client has to read keys and evaluate the transaction itself. That is needed for
-// AllOrNothing. It is also needed for Exists or ValueIs together with Redis commands, because nodes can compare only
-// versions in a request that has Redis commands.
-func (t *Txn) readsFirst() bool {
+// needsValuesFirst reports whether a transaction has Exists or ValueIs together with Redis commands. Nodes can compare
+// only versions in a request that has Redis commands.
+func (t *Txn) needsValuesFirst() bool {
 	needsMoreThanVersion := func(c *flotillav1.Compare) bool {
 		return c.GetTarget() != flotillav1.Compare_VERSION && c.GetTarget() != flotillav1.Compare_ABSENT
-	}
-	if t.allOrNothing {
-		return true
 	}
 	return slices.ContainsFunc(t.compares, needsMoreThanVersion) && t.hasCommands()
 }
 
-// commitAfterReading is Commit for a transaction that the client has to evaluate itself; see readsFirst.
-func (t *Txn) commitAfterReading(ctx context.Context) (TxnResult, error) {
-	if t.allOrNothing && t.hasCommands() {
+func (t *prereadTxn) commit(ctx context.Context) (TxnResult, error) {
+	if t.predictsFailures && t.hasCommands() {
 		return TxnResult{}, errAllOrNothingCommands
 	}
 	// Validate both branches, although only one will be sent.
@@ -109,7 +71,7 @@ func (t *Txn) commitAfterReading(ctx context.Context) (TxnResult, error) {
 			return TxnResult{Succeeded: p.conditionsHold, Results: []OpResult{}, Shards: t.shards()}, nil
 		}
 		result, err := (&Txn{client: t.client, compares: p.versionChecks, thenOps: p.ops,
-			skipsVersions: t.skipsVersions}).commit(ctx)
+			skipsVersions: t.skipsVersions, independently: t.independently}).commit(ctx)
 		if err != nil {
 			return TxnResult{}, err
 		}
@@ -133,7 +95,7 @@ type txnPlan struct {
 
 // readAndPlan reads the keys and evaluates the transaction. The values of several groups may never have existed
 // together. A commit finds that out by their versions, so only a plan that ends without one needs a snapshot.
-func (t *Txn) readAndPlan(ctx context.Context) (txnPlan, error) {
+func (t *prereadTxn) readAndPlan(ctx context.Context) (txnPlan, error) {
 	gets := t.decidingGets()
 	if len(gets) == 0 {
 		return t.plan(nil, nil), nil
@@ -157,7 +119,7 @@ func (t *Txn) readAndPlan(ctx context.Context) (txnPlan, error) {
 	return t.plan(keys, versionChecks), nil
 }
 
-func (t *Txn) plan(keys map[string]*predictedKey, versionChecks []*flotillav1.Compare) txnPlan {
+func (t *prereadTxn) plan(keys map[string]*predictedKey, versionChecks []*flotillav1.Compare) txnPlan {
 	p := txnPlan{conditionsHold: firstUnmet(t.compares, keys) == nil, ops: t.thenOps, versionChecks: versionChecks}
 	if !p.conditionsHold {
 		p.ops = t.elseOps
@@ -171,9 +133,14 @@ func (t *Txn) plan(keys map[string]*predictedKey, versionChecks []*flotillav1.Co
 	return p
 }
 
+// readCompared is readKeys for a transaction that has only these conditions.
+func (c *Client) readCompared(ctx context.Context, compares []*flotillav1.Compare) (map[string]*predictedKey, []*flotillav1.Compare, error) {
+	return (&prereadTxn{Txn: &Txn{client: c, compares: compares}}).readKeys(ctx)
+}
+
 // readKeys reads a snapshot of the keys that determine the transaction's result. The conditions in versionChecks are
 // true as long as none of these keys is modified.
-func (t *Txn) readKeys(ctx context.Context) (keys map[string]*predictedKey, versionChecks []*flotillav1.Compare, err error) {
+func (t *prereadTxn) readKeys(ctx context.Context) (keys map[string]*predictedKey, versionChecks []*flotillav1.Compare, err error) {
 	gets := t.decidingGets()
 	if len(gets) == 0 {
 		return nil, nil, nil
@@ -187,7 +154,7 @@ func (t *Txn) readKeys(ctx context.Context) (keys map[string]*predictedKey, vers
 }
 
 // decidingGets returns a get for each key that determines the transaction's result.
-func (t *Txn) decidingGets() (gets []Op) {
+func (t *prereadTxn) decidingGets() (gets []Op) {
 	getByKey := make(map[string]*flotillav1.Get)
 	addGet := func(key string, needsValue bool) {
 		if getByKey[key] == nil {
@@ -201,7 +168,7 @@ func (t *Txn) decidingGets() (gets []Op) {
 		addGet(string(c.GetKey()), c.GetTarget() == flotillav1.Compare_VALUE)
 	}
 	for _, op := range slices.Concat(t.thenOps, t.elseOps) {
-		if t.allOrNothing && mayFail(op.wire) {
+		if t.predictsFailures && wire.MayFail(op.wire) {
 			addGet(op.key, op.wire.GetIncr() != nil || op.wire.GetPut().GetCondition() == flotillav1.Put_IF_VALUE)
 		}
 	}
@@ -246,17 +213,6 @@ func firstUnmet(compares []*flotillav1.Compare, keys map[string]*predictedKey) *
 		}
 	}
 	return nil
-}
-
-// mayFail reports whether the success of an operation depends on the state of its key.
-func mayFail(op *flotillav1.Op) bool {
-	if p := op.GetPut(); p != nil {
-		return p.GetCondition() != flotillav1.Put_ALWAYS || p.GetPrevious()
-	}
-	if d := op.GetDelete(); d != nil {
-		return d.GetVersion() != 0 || d.GetPrevious()
-	}
-	return true
 }
 
 // predictedKey is the state that a key will have when the transaction's next operation runs.
@@ -310,14 +266,14 @@ func (k *predictedKey) write(value []byte, size int) {
 
 // predict returns the error with which an operation would fail, or else applies its effect to k. k is nil if no
 // operation on the key can fail. The rules must match those of the state machine, which a test verifies.
-func (t *Txn) predict(op Op, k *predictedKey) error {
+func (t *prereadTxn) predict(op Op, k *predictedKey) error {
 	put, del := op.wire.GetPut(), op.wire.GetDelete()
 	wantsPrevious := put.GetPrevious() || del.GetPrevious()
 	isPutOrDelete := put != nil || del != nil
 	switch {
-	case k == nil || !t.allOrNothing:
+	case k == nil || !t.predictsFailures:
 		return nil
-	case k.mayHaveExpired && mayFail(op.wire):
+	case k.mayHaveExpired && wire.MayFail(op.wire):
 		return errUnpredictable
 	case !k.allows(put), k.exists && del.GetVersion() != 0 && !k.hasVersion(del.GetVersion()):
 		return &ConditionError{Found: k.item, Present: k.exists}
