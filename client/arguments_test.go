@@ -92,7 +92,7 @@ const (
 var exceptions = map[string]outcome{
 	"Client.Count Limit": warns, "Client.Count KeysOnly": isIgnored, "Client.Count Reverse": isIgnored,
 
-	"Client.Clear Limit": warns, "Client.Clear KeysOnly": warns, "Client.Clear Reverse": isRefused, "Client.Clear After": isRefused,
+	"Client.Clear Limit": isRefused, "Client.Clear KeysOnly": warns, "Client.Clear Reverse": isRefused, "Client.Clear After": isRefused,
 	"Client.Clear Lease": warns, "Client.Clear Follower": warns, "Client.Clear Stale": warns,
 
 	"Client.CompareAndSwap IfAbsent": isRefused, "Client.CompareAndSwap IfPresent": isRefused,
@@ -216,7 +216,8 @@ func listing(ctx context.Context, c *client.Client, options ...client.ScanOption
 // mistakeEntry is a call with a doubtful argument.
 type mistakeEntry struct {
 	name string
-	// want is a part of the only warning. It is empty if the arguments are fine, and "refused" for ErrInvalid.
+	// want is a part of the only warning. It is empty if the arguments are fine, "refused" for ErrInvalid, and
+	// "panics" if the result is a panic.
 	want string
 	call func(ctx context.Context, c *client.Client) (any, error)
 }
@@ -226,9 +227,10 @@ func optionMistake(name, want string, options ...any) mistakeEntry {
 }
 
 func afterUpdate(use func(*client.Tx)) func(context.Context, *client.Client) (any, error) {
-	return func(ctx ctxT, c clientT) (any, error) {
+	return func(ctx ctxT, c clientT) (recovered any, _ error) {
 		var kept *client.Tx
 		err := c.Update(ctx, func(tx *client.Tx) error { kept = tx; return nil })
+		defer func() { recovered = recover() }()
 		use(kept)
 		return nil, err
 	}
@@ -236,8 +238,8 @@ func afterUpdate(use func(*client.Tx)) func(context.Context, *client.Client) (an
 
 var mistakeEntries = []mistakeEntry{
 	optionMistake("Client.Get", "negative", client.Stale(-1)),
-	optionMistake("Client.Get", "multiply it by a unit", client.Stale(5)),
-	optionMistake("Client.Get", "twice", client.Stale(time.Second), client.Lease()),
+	optionMistake("Client.Get", "refused", client.Stale(5)),
+	optionMistake("Client.Get", "refused", client.Stale(time.Second), client.Lease()),
 	optionMistake("Client.Get", "", client.Stale(time.Second), client.Follower(), client.Stale(time.Second)),
 	optionMistake("Client.Scan", "Range is empty", client.Range("z", "a")),
 	optionMistake("Client.Scan", "Range is empty", client.Range("k1", "k1")),
@@ -252,54 +254,70 @@ var mistakeEntries = []mistakeEntry{
 	optionMistake("Client.Scan", "refused", client.Prefix("k"), client.After("1")),
 	optionMistake("Client.Count", "Range is empty", client.Range("z", "a")),
 	optionMistake("Client.Clear", "Range is empty", client.Range("z", "a")),
-	optionMistake("Client.Clear", "deletes all keys", client.Prefix("")),
+	optionMistake("Client.Clear", "refused", client.Prefix("")),
 	optionMistake("Client.Clear", "refused", client.After("")),
-	optionMistake("Client.Put", "multiply it by a unit", client.TTL(30)),
-	optionMistake("Client.Put", "before 1971", client.ExpireAt(time.Unix(0, 0))),
+	optionMistake("Client.Clear", "refused", client.Range("", "")),
+	optionMistake("Client.Clear", "refused", client.Prefix(""), client.InShard(1)),
+	optionMistake("Client.Clear", "refused", client.Prefix("k"), client.Limit(0)),
+	optionMistake("Client.Clear", "refused", client.Prefix("k1"), client.Prefix("k")),
+	optionMistake("Client.Clear", "refused", client.Range("k1", "k2"), client.Range("k1", "")),
+	optionMistake("Client.Clear", "refused", nil),
+	optionMistake("Client.Clear", "", client.Prefix("k1"), client.Prefix("k1"), client.Range("k1", "")),
+	optionMistake("Client.Put", "", client.TTL(time.Millisecond)),
+	optionMistake("Client.Put", "twice", client.TTL(30), client.TTL(time.Hour)),
+	optionMistake("Client.Put", "refused", client.ExpireAt(time.UnixMilli(time.Now().Unix()))),
+	optionMistake("Client.Put", "refused", client.ExpireAt(time.Unix(-5, 0))),
+	optionMistake("Client.CompareAndSwap", "refused", client.TTL(3600)),
+	optionMistake("Tx.Put", "refused", client.TTL(3600)),
+	optionMistake("Client.Hash", "refused", client.Stale(5)),
+	optionMistake("Client.Scan", "refused", client.Stale(5)),
+	optionMistake("Client.Watch", "refused", client.WithState(), client.FromToken(nil)),
+	optionMistake("Client.Put", "refused", client.TTL(30)),
+	optionMistake("Client.Put", "refused", client.ExpireAt(time.Unix(0, 0))),
 	optionMistake("Client.Put", "", client.TTL(-time.Second)),
 	optionMistake("Client.Put", "refused", client.TTL(time.Hour), client.KeepTTL()),
 	optionMistake("Client.Put", "refused", client.TTL(time.Hour), client.ExpireAt(time.UnixMilli(4e12))),
 	optionMistake("Client.NewOwner", "refused", client.OwnerTTL(30)),
-	optionMistake("Client.Watch", "only one of", client.FromVersion(1), client.WithState()),
+	optionMistake("Client.Watch", "refused", client.FromVersion(1), client.WithState()),
 	optionMistake("Client.WatchPrefix", "for a single key", client.FromVersion(0)),
 	{"Client.WatchPrefix", "not a pattern", func(ctx ctxT, c clientT) (any, error) { return c.WatchPrefix(ctx, "k*") }},
 	{"Client.Mirror", "not a pattern", func(ctx ctxT, c clientT) (any, error) { return c.Mirror(ctx, "k*") }},
 	{"Client.WatchNamesWithPrefix", "not a pattern", func(ctx ctxT, c clientT) (any, error) { return c.WatchNamesWithPrefix(ctx, "k*") }},
-	{"Client.WatchNamesWithPrefix", "database 0", func(ctx ctxT, c clientT) (any, error) { return c.Database(1).WatchNamesWithPrefix(ctx, "k") }},
+	{"Client.WatchNamesWithPrefix", "refused", func(ctx ctxT, c clientT) (any, error) { return c.Database(1).WatchNamesWithPrefix(ctx, "k") }},
 	{"Client.Subscribe", "SubscribePatterns", func(ctx ctxT, c clientT) (any, error) { return c.Subscribe(ctx, "a", "b.*") }},
-	{"Client.Expire", "multiply it by a unit", func(ctx ctxT, c clientT) (any, error) { return nil, c.Expire(ctx, "k1", 30) }},
+	{"Client.Expire", "refused", func(ctx ctxT, c clientT) (any, error) { return nil, c.Expire(ctx, "k1", 30) }},
 	{"Client.Database", "refused", func(ctx ctxT, c clientT) (any, error) { return c.Database(-1).Count(ctx) }},
 	{"Client.Do", "refused", func(ctx ctxT, c clientT) (any, error) { return c.Do(ctx, "EXPIRE", "k1", time.Second) }},
 	{"Txn.If", "refused", func(ctx ctxT, c clientT) (any, error) { return c.Txn().If(client.Compare{}).Commit(ctx) }},
 	{"Txn.Then", "refused", func(ctx ctxT, c clientT) (any, error) { return c.Txn().Then(client.Op{}).Commit(ctx) }},
-	{"Txn.Else", "never run", func(ctx ctxT, c clientT) (any, error) { return c.Txn().Else(client.GetOp("k1")).Commit(ctx) }},
-	{"Tx.Put", "has returned", afterUpdate(func(tx *client.Tx) { tx.Put("k1", nil) })},
-	{"Tx.Delete", "has returned", afterUpdate(func(tx *client.Tx) { tx.Delete("k1") })},
-	{"Tx.Require", "has returned", afterUpdate(func(tx *client.Tx) { tx.Require(client.Exists("k1")) })},
-	{"TxHash.Put", "has returned", afterUpdate(func(tx *client.Tx) { tx.Hash("h").Put("f", nil) })},
-	{"TxHash.MultiPut", "has returned", afterUpdate(func(tx *client.Tx) { tx.Hash("h").MultiPut(map[string][]byte{"f": nil}) })},
-	{"TxHash.Incr", "has returned", afterUpdate(func(tx *client.Tx) { tx.Hash("h").Incr("f", 1) })},
-	{"TxHash.Delete", "has returned", afterUpdate(func(tx *client.Tx) { tx.Hash("h").Delete("f") })},
-	{"TxList.PushLeft", "has returned", afterUpdate(func(tx *client.Tx) { tx.List("l").PushLeft([]byte("e")) })},
-	{"TxList.PushRight", "has returned", afterUpdate(func(tx *client.Tx) { tx.List("l").PushRight([]byte("e")) })},
-	{"TxSet.Add", "has returned", afterUpdate(func(tx *client.Tx) { tx.Set("s").Add("m") })},
-	{"TxSet.Remove", "has returned", afterUpdate(func(tx *client.Tx) { tx.Set("s").Remove("m") })},
-	{"TxSortedSet.Add", "has returned", afterUpdate(func(tx *client.Tx) { tx.SortedSet("z").Add("m", 1) })},
-	{"TxSortedSet.Incr", "has returned", afterUpdate(func(tx *client.Tx) { tx.SortedSet("z").Incr("m", 1) })},
-	{"TxSortedSet.Remove", "has returned", afterUpdate(func(tx *client.Tx) { tx.SortedSet("z").Remove("m") })},
+	{"Txn.Else", "refused", func(ctx ctxT, c clientT) (any, error) { return c.Txn().Else(client.GetOp("k1")).Commit(ctx) }},
+	{"Tx.Put", "panics", afterUpdate(func(tx *client.Tx) { tx.Put("k1", nil) })},
+	{"Tx.Delete", "panics", afterUpdate(func(tx *client.Tx) { tx.Delete("k1") })},
+	{"Tx.Require", "panics", afterUpdate(func(tx *client.Tx) { tx.Require(client.Exists("k1")) })},
+	{"TxHash.Put", "panics", afterUpdate(func(tx *client.Tx) { tx.Hash("h").Put("f", nil) })},
+	{"TxHash.MultiPut", "panics", afterUpdate(func(tx *client.Tx) { tx.Hash("h").MultiPut(map[string][]byte{"f": nil}) })},
+	{"TxHash.Incr", "panics", afterUpdate(func(tx *client.Tx) { tx.Hash("h").Incr("f", 1) })},
+	{"TxHash.Delete", "panics", afterUpdate(func(tx *client.Tx) { tx.Hash("h").Delete("f") })},
+	{"TxList.PushLeft", "panics", afterUpdate(func(tx *client.Tx) { tx.List("l").PushLeft([]byte("e")) })},
+	{"TxList.PushRight", "panics", afterUpdate(func(tx *client.Tx) { tx.List("l").PushRight([]byte("e")) })},
+	{"TxSet.Add", "panics", afterUpdate(func(tx *client.Tx) { tx.Set("s").Add("m") })},
+	{"TxSet.Remove", "panics", afterUpdate(func(tx *client.Tx) { tx.Set("s").Remove("m") })},
+	{"TxSortedSet.Add", "panics", afterUpdate(func(tx *client.Tx) { tx.SortedSet("z").Add("m", 1) })},
+	{"TxSortedSet.Incr", "panics", afterUpdate(func(tx *client.Tx) { tx.SortedSet("z").Incr("m", 1) })},
+	{"TxSortedSet.Remove", "panics", afterUpdate(func(tx *client.Tx) { tx.SortedSet("z").Remove("m") })},
 	{"TxList.Range", "range is empty", inUpdate(func(tx *client.Tx) { tx.List("l").Range(-1, -5) })},
-	{"TxList.Trim", "all elements are removed", inUpdate(func(tx *client.Tx) { tx.List("l").Trim(5, 0) })},
+	{"TxList.Trim", "refused", inUpdate(func(tx *client.Tx) { tx.List("l").Trim(5, 0) })},
 	{"TxSortedSet.Range", "range is empty", inUpdate(func(tx *client.Tx) { tx.SortedSet("z").Range(5, 0) })},
 	{"TxSortedSet.RangeByScore", "range is empty", inUpdate(func(tx *client.Tx) { tx.SortedSet("z").RangeByScore(9, 1, 0) })},
 	{"List.Range", "range is empty", func(ctx ctxT, c clientT) (any, error) { return c.List("l").Range(ctx, -1, -5) }},
 	{"List.Range", "", func(ctx ctxT, c clientT) (any, error) { return c.List("l").Range(ctx, 3, -1) }},
-	{"List.Trim", "all elements are removed", func(ctx ctxT, c clientT) (any, error) { return nil, c.List("l").Trim(ctx, 5, 0) }},
+	{"List.Trim", "refused", func(ctx ctxT, c clientT) (any, error) { return nil, c.List("l").Trim(ctx, 5, 0) }},
 	{"SortedSet.Range", "range is empty", func(ctx ctxT, c clientT) (any, error) { return c.SortedSet("z").Range(ctx, 5, 0) }},
 	{"SortedSet.RangeByScore", "range is empty", func(ctx ctxT, c clientT) (any, error) { return c.SortedSet("z").RangeByScore(ctx, 9, 1, 0) }},
 	{"Stream.Range", "range is empty", func(ctx ctxT, c clientT) (any, error) { return c.Stream("s").Range(ctx, "+", "-", 0) }},
 	{"Stream.Range", "", func(ctx ctxT, c clientT) (any, error) { return c.Stream("s").Range(ctx, "(9-1", "10", 0) }},
-	{"StreamGroup.Claim", "multiply it by a unit", func(ctx ctxT, c clientT) (any, error) { return claim(ctx, c, 30) }},
-	{"StreamGroup.Claim", "negative", func(ctx ctxT, c clientT) (any, error) { return claim(ctx, c, -time.Second) }},
+	{"StreamGroup.Claim", "refused", func(ctx ctxT, c clientT) (any, error) { return claim(ctx, c, 30) }},
+	{"StreamGroup.Claim", "refused", func(ctx ctxT, c clientT) (any, error) { return claim(ctx, c, -time.Second) }},
 }
 
 func inUpdate(call func(*client.Tx)) func(ctxT, clientT) (any, error) {
@@ -324,7 +342,6 @@ var optionsMistakes = map[string]func(*client.Options){
 	"Options.Credentials": func(o *client.Options) {
 		o.Dialer, o.Credentials = struct{ client.Dialer }{o.Dialer}, insecure.NewCredentials()
 	},
-	"Options.Timeout":    func(o *client.Options) { o.Timeout = 10 },
 	"Options.PreferZone": func(o *client.Options) { o.PreferZone = "nowhere" },
 	"Options.PreferNode": func(o *client.Options) { o.PreferNode = 4711 },
 	"Options.Servers":    func(o *client.Options) { o.Dialer, o.Maps = struct{ client.Dialer }{o.Dialer}, noMaps{} },
@@ -333,7 +350,7 @@ var optionsMistakes = map[string]func(*client.Options){
 // exactArguments lists the other calls with arguments, and the other fields of Options. Each of them uses every
 // argument as its documentation says, or fails. Check that before you add a name.
 var exactArguments = strings.Fields(`
-	Options.ClusterName Options.User Options.Password Options.CallsMax Options.BytesMax Options.Logger Options.Tracer
+	Options.Timeout Options.ClusterName Options.User Options.Password Options.CallsMax Options.BytesMax Options.Logger Options.Tracer
 	Options.Dialer Options.Maps Options.Clock Options.ClusterClock Options.Rand
 	New CheckServer GRPCDialer.Dial GRPCDialer.DialWatches Client.Submit Client.Forward Lane.Submit Client.Outcome
 	ConditionError.Is CommandError.Is UnknownOutcomeError.Is
@@ -528,7 +545,8 @@ func TestEachOptionOfEachCall(t *testing.T) {
 	withArgumentBench(t, func(t *testing.T, b argumentBench) {
 		for _, call := range slices.Sorted(maps.Keys(optionCalls)) {
 			without := b.tryOptions(call)
-			if r := b.tryOptions(call, nil); len(without.warnings) > 0 || len(r.warnings) != 1 || r.result != without.result {
+			r := b.tryOptions(call, nil)
+			if ignoresNil := len(r.warnings) == 1 && r.result == without.result; len(without.warnings) > 0 || ignoresNil == (call == "Client.Clear") {
 				t.Errorf("%s warns of %q without options, and of %q with a nil option; want only one warning of the latter", call, without.warnings, r.warnings)
 			}
 			for name, e := range optionEntries {
@@ -562,7 +580,9 @@ func TestEachMistakeIsReportedOnce(t *testing.T) {
 			isRight := r.err == nil || errors.Is(r.err, client.ErrNotFound)
 			switch e.want {
 			case "refused":
-				isRight = errors.Is(r.err, client.ErrInvalid) && len(r.warnings) == 0
+				isRight = errors.Is(r.err, client.ErrInvalid) && len(r.warnings) == 0 && must(b.admin.Count(t.Context(), client.Prefix("k"))) == 10
+			case "panics":
+				isRight = strings.Contains(fmt.Sprint(r.result), e.name+" was called after")
 			case "":
 				isRight = isRight && len(r.warnings) == 0
 			default:
@@ -571,6 +591,9 @@ func TestEachMistakeIsReportedOnce(t *testing.T) {
 			if !isRight {
 				t.Errorf("entry %d, %s: got %v and the warnings %q, want %q", i, e.name, r.err, r.warnings, e.want)
 			}
+		}
+		if _, err := client.New(client.Options{Servers: b.Servers(), Timeout: 10}); !errors.Is(err, client.ErrInvalid) {
+			t.Errorf("a Timeout without a unit: got %v, want ErrInvalid", err)
 		}
 		for field, set := range optionsMistakes {
 			var logs recorder

@@ -13,8 +13,11 @@ import (
 )
 
 // Clear deletes all keys that Prefix, Range and InShard select. It is atomic within a shard, but not over several shards.
-// It ignores Limit, KeysOnly and the options of reads, and fails with ErrInvalid for Reverse and After. From feature level
-// 4 on, a Clear of all keys does not delete keys of TypeEtcd.
+// Without options it deletes all keys of the database. It never deletes keys of TypeEtcd, except that below feature level 9
+// a Prefix or Range does.
+//
+// Clear fails with ErrInvalid if it could delete more than you mean: for Limit, Reverse and After, for an empty Prefix or
+// Range, and for an option that is nil or repeated with another value. It ignores KeysOnly and the options of reads.
 //
 // It returns how many of these keys existed just before the deletion. The number is 0 if the user may not read them, or
 // if counting them takes more than half of the call's time.
@@ -24,7 +27,7 @@ import (
 //
 // The cluster records each Clear with its user, and with a time for restoring the keys: see flotilla events --people.
 func (c *Client) Clear(ctx context.Context, options ...ScanOption) (uint64, error) {
-	n, err := c.clear(ctx, newScanSpec(&c.mistakeLog, "Clear", options))
+	n, err := c.clear(ctx, newScanSpec(options))
 	if err != nil {
 		return 0, fmt.Errorf("clear: %w", err)
 	}
@@ -32,10 +35,12 @@ func (c *Client) Clear(ctx context.Context, options ...ScanOption) (uint64, erro
 }
 
 func (c *Client) clear(ctx context.Context, spec scanSpec) (uint64, error) {
-	if spec.reverse || spec.given&afterOption != 0 {
-		return 0, fmt.Errorf("%w: Reverse and After are for scans: select the keys with Prefix or Range", ErrInvalid)
+	if problem := spec.problemForClear(); problem != "" {
+		return 0, fmt.Errorf("%w: %s", ErrInvalid, problem)
 	}
-	c.mistakeLog.warn("Clear", spec.clearMistakes()...)
+	spec.mistakes.addIf(spec.keysOnly, "Clear ignores KeysOnly")
+	spec.mistakes.addIf(len(spec.readOptions) > 0, "Clear ignores the options of reads")
+	spec.warn(&c.mistakeLog, "Clear")
 	spec.readOptions = nil // A stale read could take a shard with keys for an empty one.
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
@@ -54,13 +59,18 @@ func (c *Client) clear(ctx context.Context, spec scanSpec) (uint64, error) {
 	return n, s.run(ctx, newRequest, func(uint32, *flotillav1.Result) {})
 }
 
-func (s *scanSpec) clearMistakes() (ms mistakes) {
-	ms.addIf(s.limit > 0, "Clear ignores Limit, and deletes all keys of the range")
-	ms.addIf(s.keysOnly, "Clear ignores KeysOnly")
-	ms.addIf(len(s.readOptions) > 0, "Clear ignores the options of reads")
-	ms.addIf(s.given&(prefixOption|rangeOption) != 0 && s.isUnbounded(),
-		"the Prefix or Range is empty, so Clear deletes all keys: if that is meant, omit the option")
-	return ms
+// problemForClear says why a Clear with these options could delete more keys than its caller means, or returns "".
+func (s *scanSpec) problemForClear() string {
+	isRangeUnbounded := len(s.end) == 0 && string(s.start) <= "\x00"
+	switch {
+	case s.reverse || s.given&(afterOption|limitOption) != 0:
+		return "Limit, Reverse and After are for scans: select the keys with Prefix or Range"
+	case s.given&prefixOption != 0 && len(s.prefix) == 0, s.given&rangeOption != 0 && isRangeUnbounded:
+		return "the Prefix or Range is empty, so it selects all keys: if you mean that, omit the option"
+	case s.hasLostOption:
+		return "an option is nil, or is given twice with different values"
+	}
+	return ""
 }
 
 // countForClear returns the number of keys, or 0 if the count fails. If it can prove that shards have none, it removes

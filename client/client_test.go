@@ -171,7 +171,7 @@ func TestExpiryOptions(t *testing.T) {
 			"just passed":            {TTL(-1), 1},
 			"passed long ago":        {TTL(-year), 1},
 			"an item without expiry": {ExpireAt(Item{}.Expires), 0},
-			"the Unix epoch":         {ExpireAt(time.Unix(0, 0)), 1},
+			"a time long ago":        {ExpireAt(time.Unix(0, 0).Add(year)), year.Milliseconds()},
 		} {
 			if _, err := c.Put(ctx, "k", nil, test.option); err != nil {
 				t.Fatal(err)
@@ -180,7 +180,7 @@ func TestExpiryOptions(t *testing.T) {
 				t.Errorf("%s: expires %v, %v", name, item.Expires, err)
 			}
 		}
-		for ttl, ms := range map[time.Duration]int64{year: year.Milliseconds(), 1: 1, -1: 1, -year: 1} {
+		for ttl, ms := range map[time.Duration]int64{year: year.Milliseconds(), time.Millisecond: 1, -1: 1, -year: 1} {
 			if err := c.Expire(ctx, "k", ttl); err != nil {
 				t.Fatal(err)
 			}

@@ -35,8 +35,8 @@
 //
 // A write takes effect at most once, even if the client has to send it several times.
 //
-// A [Txn] reads or changes any keys atomically. If one of its operations fails, the others still
-// take effect, unless you use [Txn.AllOrNothing]. A transaction is cheapest if its keys have a
+// A [Txn] reads or changes any keys atomically. If one of its operations fails, nothing
+// changes, unless you use [Txn.Independently]. A transaction is cheapest if its keys have a
 // common tag in braces, such as "cart{7}" and "order{7}", because they are then in one shard.
 // [Client.MultiGet], [Client.Batch] and [Client.Scan] are not atomic.
 //
@@ -53,7 +53,8 @@
 //
 // [TTL], [ExpireAt] and [Client.Expire] make a key expire. If the time has already passed, the key expires
 // at once: [Client.Get] then returns [ErrNotFound]. TTL(0) means that the key does not expire. For a
-// fixed deadline, use ExpireAt, because a TTL computed with time.Until can be exactly 0.
+// fixed deadline, use ExpireAt, because a TTL computed with time.Until can be exactly 0, or below the
+// minimum of a millisecond.
 //
 // # Collections and Redis commands
 //
@@ -83,10 +84,11 @@
 //
 // # Mistakes
 //
-// Some arguments are accepted, but probably do not mean what the caller thinks: a [Range] whose start is above its end,
-// [Limit] in a [Client.Clear], a prefix with a *, TTL(30), or an option that a later one replaces. The call then works
-// as documented, and the client logs a warning with the caller's file and line. It does so once for each kind of call
-// and mistake, to [Options].Logger or else to [log/slog.Default].
+// A call fails with [ErrInvalid] if an argument could lose data, such as [Limit] in a [Client.Clear], or TTL(30). Other
+// arguments are harmless, but probably do not mean what the caller thinks: a [Range] whose start is above its end, a
+// prefix with a *, or an option that a later one replaces. The call then works as documented, and the client logs a
+// warning with the caller's file and line. It does so once for each kind of call and mistake, to [Options].Logger or else
+// to [log/slog.Default].
 //
 // # Watches
 //

@@ -1,6 +1,9 @@
 package client
 
-import "context"
+import (
+	"context"
+	"fmt"
+)
 
 // List is a key that holds a list. Make it with Client.List.
 //
@@ -78,9 +81,12 @@ func (l List) Len(ctx context.Context) (int64, error) {
 	return runAndConvert(ctx, l.collection, Reply.Int, "LLEN", l.key)
 }
 
-// Trim removes all elements except those that Range would return.
+// Trim removes all elements except those that Range would return. It fails with ErrInvalid if first is behind last in a
+// list of any length.
 func (l List) Trim(ctx context.Context, first, last int64) error {
-	l.client.mistakeLog.warnIf(arePositionsReversed(first, last), "List.Trim", reversedTrim)
+	if arePositionsReversed(first, last) {
+		return fmt.Errorf("ltrim %q: %w", clip(l.key), errReversedTrim)
+	}
 	_, err := l.do(ctx, "LTRIM", l.key, first, last)
 	return err
 }

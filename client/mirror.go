@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/lockqueue"
 )
@@ -82,7 +83,7 @@ func (c *Client) mirror(ctx context.Context, prefix string, shouldKeep func(Even
 	if _, err := c.WaitMap(ctx); err != nil {
 		return nil, err
 	}
-	w, err := c.newWatcher(context.WithoutCancel(ctx), watchSpec{prefix: []byte(prefix), forMirror: true}, []WatchOption{WithState()})
+	w, err := c.newWatcher(context.WithoutCancel(ctx), watchSpec{prefix: []byte(prefix), start: flotillav1.WatchFrom_STATE, forMirror: true}, nil)
 	if err != nil {
 		return nil, err
 	}

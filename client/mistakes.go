@@ -10,15 +10,14 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/clientzone"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// mistake describes an argument that a call ignores, or that probably does not mean what its caller thinks. Released
-// programs may pass such arguments, so the call goes on, and the client logs a warning. The text has no keys or values,
-// so there is a fixed number of mistakes.
+// mistake describes a harmless argument that a call ignores, or that probably does not mean what its caller thinks. The
+// call goes on, and the client logs a warning. An argument that could lose data is refused instead. The text has no keys or
+// values, so there is a fixed number of mistakes.
 type mistake string
 
 const (
@@ -26,11 +25,8 @@ const (
 	patternPrefix mistake = "the prefix has a *, which stands only for itself: a prefix is not a pattern"
 )
 
-// These texts follow the name of an argument.
-const (
-	isRepeated = " is given twice with different values, and only the last one counts"
-	isUnitless = " is at most a millisecond: a time.Duration counts nanoseconds, so multiply it by a unit"
-)
+// isRepeated follows the name of an option.
+const isRepeated = " is given twice with different values, and only the last one counts"
 
 // mistakes lists the mistakes of a call.
 type mistakes []mistake
@@ -97,9 +93,6 @@ func callerOutside() string {
 
 func isPattern(prefix string) bool { return strings.Contains(prefix, "*") }
 
-// lacksUnit reports whether a duration is positive, but no longer than the resolution of the cluster's times.
-func lacksUnit(d time.Duration) bool { return d > 0 && d <= time.Millisecond }
-
 // mistakes must be called before the defaults are set.
 func (o *Options) mistakes() (ms mistakes) {
 	_, usesGRPC := o.Dialer.(*GRPCDialer)
@@ -108,7 +101,6 @@ func (o *Options) mistakes() (ms mistakes) {
 		"Options.Credentials is ignored for calls, because Options.Dialer is no *GRPCDialer: that Dialer must use TLS itself")
 	ms.addIf(dialsByItself && o.Maps != nil && len(o.Servers) > 0,
 		"Options.Servers is ignored, because Options.Dialer and Maps replace it")
-	ms.addIf(lacksUnit(o.Timeout), "Options.Timeout"+isUnitless)
 	return ms
 }
 
@@ -123,7 +115,7 @@ func (o *Options) mistakesIn(m *shardmap.Map) (ms mistakes) {
 
 const reversedPositions mistake = "the first position is behind the last one, so the range is empty"
 
-const reversedTrim = reversedPositions + ", and all elements are removed"
+var errReversedTrim = fmt.Errorf("%w: the first position is behind the last one, so all elements would be removed: use Delete for that", ErrInvalid)
 
 // arePositionsReversed reports whether a range of a list or sorted set is empty, whatever the length is.
 func arePositionsReversed(first, last int64) bool { return first > last && (first < 0) == (last < 0) }

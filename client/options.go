@@ -2,6 +2,7 @@ package client
 
 import (
 	"cmp"
+	"fmt"
 	"math"
 	"time"
 
@@ -28,8 +29,34 @@ func (o readOption) applyRead(q *flotillav1.Request) {
 		q.Follower = true
 		return
 	}
+	isUnitless := lacksUnit(o.staleness)
+	excludesEarlier := q.Consistency != flotillav1.Consistency_LINEARIZABLE && q.Consistency != o.consistency
 	q.Consistency = o.consistency
+	if isUnitless || excludesEarlier {
+		q.Consistency = invalidConsistency
+	}
 	q.StalenessMs = uint32(min(millis(o.staleness), math.MaxUint32))
+}
+
+// Options cannot return errors, so they mark their request with one of these values, which checkRequest refuses.
+const (
+	invalidConsistency flotillav1.Consistency   = -1
+	twoConditions      flotillav1.Put_Condition = -1
+	unitlessTTL        int64                    = math.MinInt64
+	expiryIn1970       int64                    = math.MinInt64
+)
+
+var (
+	errInvalidConsistency = fmt.Errorf("%w: a read takes either Lease or Stale, and the bound of Stale must not be below a millisecond", ErrInvalid)
+	errUnitlessTTL        = unitlessError("the TTL")
+	errExpiryIn1970       = fmt.Errorf("%w: the time of ExpireAt is before 1971: check its unit, or pass time.Time{} for no expiry", ErrInvalid)
+)
+
+// lacksUnit reports whether a duration is positive, but below the resolution of the cluster's times.
+func lacksUnit(d time.Duration) bool { return d > 0 && d < time.Millisecond }
+
+func unitlessError(argument string) error {
+	return fmt.Errorf("%w: %s is below a millisecond: a time.Duration counts nanoseconds, so multiply it by a unit", ErrInvalid, argument)
 }
 
 func applyRead(q *flotillav1.Request, options []ReadOption) {
@@ -45,10 +72,8 @@ func readMistakes(options []ReadOption) (ms mistakes) {
 	for _, option := range options {
 		ms.addIf(option == nil, nilOption)
 		if o, ok := option.(readOption); ok && !o.follower {
-			ms.addIf(last != readOption{} && last != o, "Lease or Stale"+isRepeated)
+			ms.addIf(last.consistency == o.consistency && last != o, "Stale"+isRepeated)
 			ms.addIf(o.staleness < 0, "the bound of Stale is negative, and counts as 0")
-			// A bound of a whole millisecond is of use to a program that reads often.
-			ms.addIf(o.staleness > 0 && o.staleness < time.Millisecond, "the bound of Stale"+isUnitless)
 			last = o
 		}
 	}
@@ -69,7 +94,7 @@ func Follower() ReadOption {
 
 // Stale lets any replica respond immediately if its data is no older than the given bound. Otherwise the read works as
 // with Follower. The result may miss writes that are more recent than the bound. The bound is rounded up to
-// milliseconds.
+// milliseconds, and a positive one below a millisecond is invalid.
 func Stale(bound time.Duration) ReadOption {
 	return readOption{consistency: flotillav1.Consistency_STALE, staleness: bound}
 }
@@ -77,9 +102,6 @@ func Stale(bound time.Duration) ReadOption {
 // PutOption sets a condition or an expiry, or asks for the previous value. A Put takes at most
 // one condition, and one of TTL, ExpireAt and KeepTTL. Otherwise it fails with ErrInvalid.
 type PutOption func(*flotillav1.Put)
-
-// twoConditions marks a put with two conditions. checkOp refuses it.
-const twoConditions flotillav1.Put_Condition = -1
 
 func setCondition(p *flotillav1.Put, c flotillav1.Put_Condition) {
 	if p.Condition != flotillav1.Put_ALWAYS {
@@ -116,26 +138,37 @@ func IfValue(value []byte) PutOption {
 
 // TTL makes the key expire after d, in milliseconds rounded up. TTL(0) means that the key does not
 // expire. If d is negative, the key has already expired: the write takes effect, but no client can read
-// the key. To let a key expire at a given time, use ExpireAt.
+// the key. A positive d below a millisecond is invalid, because it lacks a unit. To let a key expire at a given time, use
+// ExpireAt.
 func TTL(d time.Duration) PutOption {
 	return func(p *flotillav1.Put) {
 		p.TtlMs = millis(d)
-		if d < 0 {
-			// applyPut converts this into an expiry in the past.
-			p.TtlMs = -1
+		switch {
+		case d < 0:
+			p.TtlMs = negativeTTL
+		case lacksUnit(d):
+			p.TtlMs = unitlessTTL
 		}
 	}
 }
 
-// ExpireAt makes the key expire at t, which may have passed. If t is zero, the key does not expire.
+// ExpireAt makes the key expire at t, which may have passed. If t is zero, the key does not expire. Any other time
+// before 1971 is invalid, because it comes from a wrong unit.
 func ExpireAt(t time.Time) PutOption {
 	return func(p *flotillav1.Put) {
-		p.ExpireAtMs = 0
-		if !t.IsZero() {
-			p.ExpireAtMs = max(t.UnixMilli(), longAgo)
+		switch {
+		case t.IsZero():
+			p.ExpireAtMs = 0
+		case t.UnixMilli() < firstYearMs:
+			p.ExpireAtMs = expiryIn1970
+		default:
+			p.ExpireAtMs = t.UnixMilli()
 		}
 	}
 }
+
+// negativeTTL stands for any negative TTL, until applyPut converts it.
+const negativeTTL = -1
 
 // longAgo is the earliest expiry time, in unix milliseconds. It is not 0, because 0 means no expiry.
 const longAgo = 1
@@ -156,10 +189,7 @@ func applyPut(p *flotillav1.Put, options []PutOption) (ms mistakes) {
 		ms.addIf(ttlMs != 0 && p.TtlMs != ttlMs, "TTL"+isRepeated)
 		ms.addIf(expireAtMs != 0 && p.ExpireAtMs != expireAtMs, "ExpireAt"+isRepeated)
 	}
-	ms.addIf(p.TtlMs == 1, "the TTL"+isUnitless)
-	ms.addIf(p.ExpireAtMs > 0 && p.ExpireAtMs < firstYearMs,
-		"the time of ExpireAt is before 1971, so the key expires at once: check its unit, or pass time.Time{} for no expiry")
-	if p.TtlMs < 0 && p.ExpireAtMs == 0 {
+	if p.TtlMs == negativeTTL && p.ExpireAtMs == 0 {
 		p.TtlMs = 0
 		p.ExpireAtMs = longAgo
 	}

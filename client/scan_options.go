@@ -38,6 +38,8 @@ type scanSpec struct {
 
 	// given is the set of options that were passed.
 	given scanOptionSet
+	// hasLostOption is true if an option was nil, or a later one has replaced its value.
+	hasLostOption bool
 	// mistakes are those that the options have in any call.
 	mistakes mistakes
 	// err is set if the options must be refused.
@@ -55,6 +57,12 @@ const (
 	afterOption
 )
 
+// noteRepeat records that an option has replaced another value, if that is so.
+func (s *scanSpec) noteRepeat(isRepeat bool, name mistake) {
+	s.hasLostOption = s.hasLostOption || isRepeat
+	s.mistakes.addIf(isRepeat, name+isRepeated)
+}
+
 // give notes an option. It reports whether the option was given before.
 func (s *scanSpec) give(option scanOptionSet) (isRepeat bool) {
 	isRepeat = s.given&option != 0
@@ -66,7 +74,7 @@ func (s *scanSpec) give(option scanOptionSet) (isRepeat bool) {
 // "user:{7}", is quick: all such keys are in one shard.
 func Prefix(prefix string) ScanOption {
 	return scanOption(func(s *scanSpec) {
-		s.mistakes.addIf(s.give(prefixOption) && prefix != string(s.prefix), "Prefix"+isRepeated)
+		s.noteRepeat(s.give(prefixOption) && prefix != string(s.prefix), "Prefix")
 		s.prefix = []byte(prefix)
 	})
 }
@@ -75,15 +83,15 @@ func Prefix(prefix string) ScanOption {
 func Range(start, end string) ScanOption {
 	return scanOption(func(s *scanSpec) {
 		isSame := start == string(s.start) && end == string(s.end)
-		s.mistakes.addIf(s.give(rangeOption) && !isSame, "Range"+isRepeated)
+		s.noteRepeat(s.give(rangeOption) && !isSame, "Range")
 		s.start, s.end = []byte(start), []byte(end)
 	})
 }
 
-// Limit ends the scan after the given number of keys. 0 means no limit. Count and Clear ignore it.
+// Limit ends the scan after the given number of keys. 0 means no limit. Count ignores it, and Clear refuses it.
 func Limit(keys int) ScanOption {
 	return scanOption(func(s *scanSpec) {
-		s.mistakes.addIf(s.give(limitOption) && keys != s.limit, "Limit"+isRepeated)
+		s.noteRepeat(s.give(limitOption) && keys != s.limit, "Limit")
 		s.limit = keys
 	})
 }
@@ -114,30 +122,36 @@ func KeysOnly() ScanOption {
 // InShard selects the keys of one shard.
 func InShard(shard int) ScanOption {
 	return scanOption(func(s *scanSpec) {
-		s.mistakes.addIf(s.give(shardOption) && shard != s.onlyShard, "InShard"+isRepeated)
+		s.noteRepeat(s.give(shardOption) && shard != s.onlyShard, "InShard")
 		s.onlyShard = shard
 	})
 }
 
 const allShards = -1
 
-// newScanSpec applies the options of a call, and warns of their mistakes.
-func newScanSpec(log *mistakeLog, call string, options []ScanOption) scanSpec {
+// newScanSpec applies the options of a call.
+func newScanSpec(options []ScanOption) scanSpec {
 	spec := scanSpec{onlyShard: allShards}
 	for _, o := range options {
-		spec.mistakes.addIf(o == nil, nilOption)
-		if o != nil {
-			o.applyScan(&spec)
+		if o == nil {
+			spec.hasLostOption = true
+			spec.mistakes = append(spec.mistakes, nilOption)
+			continue
 		}
+		o.applyScan(&spec)
 	}
 	spec.check()
-	if spec.err == nil {
-		log.warn(call, spec.mistakes...)
-	}
 	if spec.after != "" {
 		spec.skipThrough(spec.after)
 	}
 	return spec
+}
+
+// warn logs the mistakes of options that are not refused.
+func (s *scanSpec) warn(log *mistakeLog, call string) {
+	if s.err == nil {
+		log.warn(call, s.mistakes...)
+	}
 }
 
 // check looks for mistakes in the options. It must run before After narrows the range, which may then well be empty.

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 )
 
@@ -100,8 +101,13 @@ func (g StreamGroup) Ack(ctx context.Context, ids ...string) (int64, error) {
 // duration idle, for example because that consumer has crashed. From now on they belong to the given consumer. Claim
 // returns at most limit entries, or 100 if limit is not positive.
 func (g StreamGroup) Claim(ctx context.Context, consumer string, idle time.Duration, limit int) ([]StreamEntry, error) {
-	g.client.mistakeLog.warnIf(lacksUnit(idle), "StreamGroup.Claim", "idle"+isUnitless)
-	g.client.mistakeLog.warnIf(idle < 0, "StreamGroup.Claim", "idle is negative, so entries are taken from consumers that have just got them")
+	// Either would take entries from consumers that have just got them.
+	switch {
+	case idle < 0:
+		return nil, fmt.Errorf("xautoclaim %q: %w: idle is negative", clip(g.key), ErrInvalid)
+	case lacksUnit(idle):
+		return nil, fmt.Errorf("xautoclaim %q: %w", clip(g.key), unitlessError("idle"))
+	}
 	if limit <= 0 {
 		limit = claimDefault
 	}

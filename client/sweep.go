@@ -13,7 +13,8 @@ import (
 func (c *Client) Count(ctx context.Context, options ...ScanOption) (uint64, error) {
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
-	spec := newScanSpec(&c.mistakeLog, "Count", options)
+	spec := newScanSpec(options)
+	spec.warn(&c.mistakeLog, "Count")
 	c.mistakeLog.warnIf(spec.limit > 0, "Count", "Count ignores Limit, and counts all keys of the range")
 	s, err := c.newSweep(ctx, spec)
 	var n uint64

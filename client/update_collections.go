@@ -92,8 +92,10 @@ func (l TxList) PushRight(elements ...[]byte) {
 
 // Trim removes all elements except those that Range would return.
 func (l TxList) Trim(first, last int64) {
-	l.tx.client.mistakeLog.warnIf(arePositionsReversed(first, last), "TxList.Trim", reversedTrim)
 	l.tx.queue("TxList.Trim", "LTRIM", l.list.key, first, last)
+	if l.tx.err == nil && arePositionsReversed(first, last) {
+		l.tx.err = errReversedTrim
+	}
 }
 
 // TxSet is a set in a transaction. Make it with Tx.Set.

@@ -26,7 +26,7 @@ const (
 	EventExpired
 	// EventClear means that a range of the shard's keys was deleted: those with Prefix, from Key up to but not
 	// including End. An empty field does not limit the range. The range may include keys that are not watched. From
-	// feature level 4 on, a clear of all keys does not delete keys of TypeEtcd, although they are in the range.
+	// feature level 9 on, a clear never deletes keys of TypeEtcd. Below that level, only a clear of all keys spares them.
 	EventClear
 	// EventReset means that changes before Version are missing. Forget all keys of the
 	// shard. The keys as of Version follow, each as an EventPut with its own version, and
@@ -67,7 +67,7 @@ type Event struct {
 }
 
 // WatchOption says where a watch begins. By default it begins with the first change after
-// Watch has returned.
+// Watch has returned. Different options exclude each other.
 type WatchOption func(*watchSpec)
 
 type watchSpec struct {
@@ -102,6 +102,7 @@ func WithState() WatchOption {
 	return func(s *watchSpec) { s.start = flotillav1.WatchFrom_STATE }
 }
 
+// watchMistakes is for options that newWatcher has accepted.
 func watchMistakes(options []WatchOption, isPrefix bool) (ms mistakes) {
 	starts := 0
 	for _, o := range options {
@@ -109,17 +110,17 @@ func watchMistakes(options []WatchOption, isPrefix bool) (ms mistakes) {
 			ms = append(ms, nilOption)
 			continue
 		}
+		starts++
 		s := watchSpec{start: flotillav1.WatchFrom_NOW}
 		o(&s)
 		isFromVersion := s.start == flotillav1.WatchFrom_AFTER
-		if s.hasToken || s.start != flotillav1.WatchFrom_NOW {
-			starts++
-		}
 		ms.addIf(isPrefix && isFromVersion && s.version == 0, "FromVersion is for a single key: with 0, a prefix is watched from its first change ever")
 	}
-	ms.addIf(starts > 1, "only one of FromToken, FromVersion and WithState counts: FromToken, or else the last one")
+	ms.addIf(starts > 1, "the start of a watch"+isRepeated)
 	return ms
 }
+
+var errSeveralStarts = fmt.Errorf("%w: FromToken, FromVersion and WithState exclude each other", ErrInvalid)
 
 const (
 	// watchQueueMax limits the messages that are buffered for Next. Each has at most 256 KiB plus one value.
@@ -207,11 +208,11 @@ type watchItem struct {
 // such a write. To ensure this, the watch first waits for transactions that are writing its keys, as a read does. A node
 // of release 0.4.0 does not wait, so it may report an acknowledged transaction over several groups as a change.
 func (c *Client) Watch(ctx context.Context, key string, options ...WatchOption) (*Watcher, error) {
-	c.mistakeLog.warn("Watch", watchMistakes(options, false /* isPrefix */)...)
 	w, err := c.newWatcher(ctx, watchSpec{key: []byte(key), start: flotillav1.WatchFrom_NOW}, options)
 	if err != nil {
 		return nil, fmt.Errorf("watch %q: %w", clip(key), err)
 	}
+	c.mistakeLog.warn("Watch", watchMistakes(options, false /* isPrefix */)...)
 	return w, nil
 }
 
@@ -219,19 +220,25 @@ func (c *Client) Watch(ctx context.Context, key string, options ...WatchOption) 
 // events of a shard come in order, but there is no order between shards. Keys with the same
 // text between braces, such as "a{7}" and "b{7}", are in the same shard.
 func (c *Client) WatchPrefix(ctx context.Context, prefix string, options ...WatchOption) (*Watcher, error) {
-	c.mistakeLog.warn("WatchPrefix", watchMistakes(options, true /* isPrefix */)...)
 	c.mistakeLog.warnIf(isPattern(prefix), "WatchPrefix", patternPrefix)
 	w, err := c.newWatcher(ctx, watchSpec{prefix: []byte(prefix), start: flotillav1.WatchFrom_NOW}, options)
 	if err != nil {
 		return nil, fmt.Errorf("watch prefix %q: %w", clip(prefix), err)
 	}
+	c.mistakeLog.warn("WatchPrefix", watchMistakes(options, true /* isPrefix */)...)
 	return w, nil
 }
 
 func (c *Client) newWatcher(ctx context.Context, spec watchSpec, options []WatchOption) (*Watcher, error) {
 	for _, o := range options {
-		if o != nil {
-			o(&spec)
+		if o == nil {
+			continue
+		}
+		earlier := spec.start
+		o(&spec)
+		replacesStart := earlier != flotillav1.WatchFrom_NOW && spec.start != earlier
+		if replacesStart || (spec.hasToken && spec.start != flotillav1.WatchFrom_NOW) {
+			return nil, errSeveralStarts
 		}
 	}
 	mapper := keyMapper{database: c.database}

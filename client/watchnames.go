@@ -23,7 +23,9 @@ func (c *Client) WatchNames(ctx context.Context) (*Watcher, error) {
 // means all keys of all databases.
 func (c *Client) WatchNamesWithPrefix(ctx context.Context, prefix string) (*Watcher, error) {
 	c.mistakeLog.warnIf(isPattern(prefix), "WatchNamesWithPrefix", patternPrefix)
-	c.mistakeLog.warnIf(prefix != "" && c.database != 0, "WatchNamesWithPrefix", "the prefix selects keys of database 0, not of the client's database")
+	if prefix != "" && c.database != 0 {
+		return nil, fmt.Errorf("watch names: %w: a prefix can only select keys of database 0", ErrInvalid)
+	}
 	m, err := c.WaitMap(ctx)
 	if err == nil && m.Level < protocol.Level3 {
 		err = fmt.Errorf("%w: the upgrade of the cluster is not finished: run flotilla upgrade finish", ErrInvalid)
