@@ -87,7 +87,7 @@ steady: test-build ## the gate's tests of whole nodes, 50 times; TESTS='TestA Te
 gate: test-build ## the tests that every change passes beside make test; .ci/run runs them all
 	@$(GATE) tier -strict gate
 
-api: $(GATE) ## Go programs for a release still compile, and each new public name has a user
+api: $(GATE) ## Go programs for the latest release still compile
 	@$(GATE) run api
 
 ci: test-build ## all other tests; PART=3 picks one part. ".ci/install ci" installs their tools

@@ -1,8 +1,7 @@
-// Package compat tests that everything that earlier releases offered still works, because users' programs, scripts and
-// dashboards rely on it. Features may be added, but not renamed or removed.
+// Package compat tests that what the latest release offers still works, because users' programs, scripts and dashboards
+// rely on it. If users gain from removing something, delete its line here, and put the upgrade step into the changelog.
 //
-// The directory of the latest release, such as v0_8, holds lists of what that release offers. Each release offers everything
-// that earlier ones did, so only the lists of the latest are kept:
+// The directory of the latest release, such as v0_8, holds lists of what that release offers:
 //
 //   - commands.txt: commands, numbers of arguments, and flags with type and default.
 //   - json.txt: the fields that commands print with -o json.
@@ -13,7 +12,5 @@
 //
 // Releases up to 0.6.0 also match the words of some messages. texts_test.go lists those.
 //
-// A released gRPC service gets no new RPC, because that adds a method to the Go interface of its client. Add a service.
-//
-// The Go API has no list. The module in the folder goapi compares it with the commit of each release ("make api").
+// The Go API has no list. The module in the folder goapi compares it with the commit of that release ("make api").
 package compat
