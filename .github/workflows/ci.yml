@@ -32,7 +32,7 @@ jobs:
     timeout-minutes: 60
     container:
       # The tests expect the packages of Debian 12. They mount small disks and make network namespaces.
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4.2.2

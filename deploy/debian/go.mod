@@ -1,6 +1,6 @@
 module github.com/flotilla-kv/flotilla/deploy/debian
 
-go 1.26.4
+go 1.27.0
 
 tool github.com/goreleaser/nfpm/v2/cmd/nfpm
 

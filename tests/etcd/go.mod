@@ -1,6 +1,6 @@
 module github.com/flotilla-kv/flotilla/tests/etcd
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/anishathalye/porcupine v1.1.0

@@ -14,7 +14,7 @@ import (
 
 // toy is a module with one test for each way in which a test can end.
 var toy = map[string]string{
-	"go.mod":                "module toy\n\ngo 1.26\n",
+	"go.mod":                "module toy\n\ngo 1.27\n",
 	"broken/broken_test.go": "package broken\n\nimport \"testing\"\n\nfunc TestBroken(*testing.T) { undeclared() }\n",
 	"tests/runs.tsv":        "toy\ttest\t1\ttest ./\t-\t-\tx\nbroken\tgate\t1\ttest ./broken\t-\t-\tx\nabsent\t1\t1\ttest ./absent\t-\t-\tx\n",
 	"toy_test.go": `package toy

@@ -32,7 +32,7 @@ func TestLongTheSharedBuildCompiles(t *testing.T) {
 
 // toy is a tiny module whose tests catch only some bugs.
 var toy = map[string]string{
-	"go.mod": "module toy\n\ngo 1.26\n",
+	"go.mod": "module toy\n\ngo 1.27\n",
 	"toy.go": `package toy
 
 // Sum adds.

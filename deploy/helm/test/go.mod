@@ -1,6 +1,6 @@
 module github.com/flotilla-kv/flotilla/deploy/helm/test
 
-go 1.26.0
+go 1.27.0
 
 require (
 	golang.org/x/net v0.62.0

@@ -31,7 +31,7 @@ type Build struct {
 	Commit string
 	// Modified is true if the source had uncommitted changes.
 	Modified bool
-	// Go is the toolchain version, such as go1.26.8.
+	// Go is the toolchain version, such as go1.27.5.
 	Go string
 	// Platform is the OS and architecture, such as linux/amd64.
 	Platform string

@@ -1,6 +1,6 @@
 module github.com/flotilla-kv/flotilla/tests/peers/hashiraft
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/hashicorp/go-hclog v1.6.2

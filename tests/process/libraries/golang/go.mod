@@ -1,6 +1,6 @@
 module github.com/flotilla-kv/flotilla/tests/process/libraries/golang
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/bsm/redislock v0.9.4
