@@ -92,7 +92,177 @@ func (x CloseRequest_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CloseRequest_Step.Descriptor instead.
 func (CloseRequest_Step) EnumDescriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{11, 0}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{15, 0}
+}
+
+type RememberLocationRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// location is the absolute path of a directory, or s3://BUCKET/PREFIX.
+	Location      []byte `protobuf:"bytes,1,opt,name=location,proto3" json:"location,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RememberLocationRequest) Reset() {
+	*x = RememberLocationRequest{}
+	mi := &file_flotilla_v1_backup_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RememberLocationRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RememberLocationRequest) ProtoMessage() {}
+
+func (x *RememberLocationRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_backup_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RememberLocationRequest.ProtoReflect.Descriptor instead.
+func (*RememberLocationRequest) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *RememberLocationRequest) GetLocation() []byte {
+	if x != nil {
+		return x.Location
+	}
+	return nil
+}
+
+type RememberLocationResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RememberLocationResponse) Reset() {
+	*x = RememberLocationResponse{}
+	mi := &file_flotilla_v1_backup_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RememberLocationResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RememberLocationResponse) ProtoMessage() {}
+
+func (x *RememberLocationResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_backup_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RememberLocationResponse.ProtoReflect.Descriptor instead.
+func (*RememberLocationResponse) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{1}
+}
+
+type FindLocationRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// location is as in RememberLocationRequest.
+	Location      []byte `protobuf:"bytes,1,opt,name=location,proto3" json:"location,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindLocationRequest) Reset() {
+	*x = FindLocationRequest{}
+	mi := &file_flotilla_v1_backup_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindLocationRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindLocationRequest) ProtoMessage() {}
+
+func (x *FindLocationRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_backup_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindLocationRequest.ProtoReflect.Descriptor instead.
+func (*FindLocationRequest) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *FindLocationRequest) GetLocation() []byte {
+	if x != nil {
+		return x.Location
+	}
+	return nil
+}
+
+type FindLocationResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Remembered    bool                   `protobuf:"varint,1,opt,name=remembered,proto3" json:"remembered,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindLocationResponse) Reset() {
+	*x = FindLocationResponse{}
+	mi := &file_flotilla_v1_backup_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindLocationResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindLocationResponse) ProtoMessage() {}
+
+func (x *FindLocationResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_backup_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindLocationResponse.ProtoReflect.Descriptor instead.
+func (*FindLocationResponse) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *FindLocationResponse) GetRemembered() bool {
+	if x != nil {
+		return x.Remembered
+	}
+	return false
 }
 
 type KeepLogRequest struct {
@@ -119,7 +289,7 @@ type KeepLogRequest struct {
 
 func (x *KeepLogRequest) Reset() {
 	*x = KeepLogRequest{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[0]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -131,7 +301,7 @@ func (x *KeepLogRequest) String() string {
 func (*KeepLogRequest) ProtoMessage() {}
 
 func (x *KeepLogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[0]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -144,7 +314,7 @@ func (x *KeepLogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogRequest.ProtoReflect.Descriptor instead.
 func (*KeepLogRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{0}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *KeepLogRequest) GetClusterId() string {
@@ -214,7 +384,7 @@ type StoredLog struct {
 
 func (x *StoredLog) Reset() {
 	*x = StoredLog{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[1]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -226,7 +396,7 @@ func (x *StoredLog) String() string {
 func (*StoredLog) ProtoMessage() {}
 
 func (x *StoredLog) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[1]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -239,7 +409,7 @@ func (x *StoredLog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredLog.ProtoReflect.Descriptor instead.
 func (*StoredLog) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{1}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *StoredLog) GetGroup() uint64 {
@@ -264,7 +434,7 @@ type KeepLogResponse struct {
 
 func (x *KeepLogResponse) Reset() {
 	*x = KeepLogResponse{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[2]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -276,7 +446,7 @@ func (x *KeepLogResponse) String() string {
 func (*KeepLogResponse) ProtoMessage() {}
 
 func (x *KeepLogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[2]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -289,7 +459,7 @@ func (x *KeepLogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogResponse.ProtoReflect.Descriptor instead.
 func (*KeepLogResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{2}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{6}
 }
 
 type ReadStateRequest struct {
@@ -302,7 +472,7 @@ type ReadStateRequest struct {
 
 func (x *ReadStateRequest) Reset() {
 	*x = ReadStateRequest{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[3]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -314,7 +484,7 @@ func (x *ReadStateRequest) String() string {
 func (*ReadStateRequest) ProtoMessage() {}
 
 func (x *ReadStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[3]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -327,7 +497,7 @@ func (x *ReadStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStateRequest.ProtoReflect.Descriptor instead.
 func (*ReadStateRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{3}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ReadStateRequest) GetClusterId() string {
@@ -359,7 +529,7 @@ type StatePiece struct {
 
 func (x *StatePiece) Reset() {
 	*x = StatePiece{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[4]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -371,7 +541,7 @@ func (x *StatePiece) String() string {
 func (*StatePiece) ProtoMessage() {}
 
 func (x *StatePiece) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[4]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -384,7 +554,7 @@ func (x *StatePiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatePiece.ProtoReflect.Descriptor instead.
 func (*StatePiece) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{4}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *StatePiece) GetMark() *StateMark {
@@ -420,7 +590,7 @@ type StateMark struct {
 
 func (x *StateMark) Reset() {
 	*x = StateMark{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[5]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -432,7 +602,7 @@ func (x *StateMark) String() string {
 func (*StateMark) ProtoMessage() {}
 
 func (x *StateMark) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[5]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -445,7 +615,7 @@ func (x *StateMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateMark.ProtoReflect.Descriptor instead.
 func (*StateMark) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{5}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *StateMark) GetIndex() uint64 {
@@ -486,7 +656,7 @@ type ReadLogRequest struct {
 
 func (x *ReadLogRequest) Reset() {
 	*x = ReadLogRequest{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[6]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -498,7 +668,7 @@ func (x *ReadLogRequest) String() string {
 func (*ReadLogRequest) ProtoMessage() {}
 
 func (x *ReadLogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[6]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -511,7 +681,7 @@ func (x *ReadLogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLogRequest.ProtoReflect.Descriptor instead.
 func (*ReadLogRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{6}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ReadLogRequest) GetClusterId() string {
@@ -568,7 +738,7 @@ type ReadLogResponse struct {
 
 func (x *ReadLogResponse) Reset() {
 	*x = ReadLogResponse{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[7]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -580,7 +750,7 @@ func (x *ReadLogResponse) String() string {
 func (*ReadLogResponse) ProtoMessage() {}
 
 func (x *ReadLogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[7]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -593,7 +763,7 @@ func (x *ReadLogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLogResponse.ProtoReflect.Descriptor instead.
 func (*ReadLogResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{7}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ReadLogResponse) GetEntries() []*LogEntry {
@@ -643,7 +813,7 @@ type LogEntry struct {
 
 func (x *LogEntry) Reset() {
 	*x = LogEntry{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[8]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -655,7 +825,7 @@ func (x *LogEntry) String() string {
 func (*LogEntry) ProtoMessage() {}
 
 func (x *LogEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[8]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -668,7 +838,7 @@ func (x *LogEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogEntry.ProtoReflect.Descriptor instead.
 func (*LogEntry) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{8}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *LogEntry) GetIndex() uint64 {
@@ -715,7 +885,7 @@ type MarkRequest struct {
 
 func (x *MarkRequest) Reset() {
 	*x = MarkRequest{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[9]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -727,7 +897,7 @@ func (x *MarkRequest) String() string {
 func (*MarkRequest) ProtoMessage() {}
 
 func (x *MarkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[9]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -740,7 +910,7 @@ func (x *MarkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkRequest.ProtoReflect.Descriptor instead.
 func (*MarkRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{9}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *MarkRequest) GetClusterId() string {
@@ -792,7 +962,7 @@ type MarkResponse struct {
 
 func (x *MarkResponse) Reset() {
 	*x = MarkResponse{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[10]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -804,7 +974,7 @@ func (x *MarkResponse) String() string {
 func (*MarkResponse) ProtoMessage() {}
 
 func (x *MarkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[10]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -817,7 +987,7 @@ func (x *MarkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkResponse.ProtoReflect.Descriptor instead.
 func (*MarkResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{10}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *MarkResponse) GetCode() Code {
@@ -900,7 +1070,7 @@ type CloseRequest struct {
 
 func (x *CloseRequest) Reset() {
 	*x = CloseRequest{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[11]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -912,7 +1082,7 @@ func (x *CloseRequest) String() string {
 func (*CloseRequest) ProtoMessage() {}
 
 func (x *CloseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[11]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -925,7 +1095,7 @@ func (x *CloseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseRequest.ProtoReflect.Descriptor instead.
 func (*CloseRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{11}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CloseRequest) GetClusterId() string {
@@ -1006,7 +1176,7 @@ type StandbyReport struct {
 
 func (x *StandbyReport) Reset() {
 	*x = StandbyReport{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[12]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1018,7 +1188,7 @@ func (x *StandbyReport) String() string {
 func (*StandbyReport) ProtoMessage() {}
 
 func (x *StandbyReport) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[12]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1031,7 +1201,7 @@ func (x *StandbyReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StandbyReport.ProtoReflect.Descriptor instead.
 func (*StandbyReport) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{12}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *StandbyReport) GetSource() string {
@@ -1085,7 +1255,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[13]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1097,7 +1267,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[13]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1110,7 +1280,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{13}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *LoadRequest) GetClusterId() string {
@@ -1192,7 +1362,7 @@ type LoadRecord struct {
 
 func (x *LoadRecord) Reset() {
 	*x = LoadRecord{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[14]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1204,7 +1374,7 @@ func (x *LoadRecord) String() string {
 func (*LoadRecord) ProtoMessage() {}
 
 func (x *LoadRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[14]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1217,7 +1387,7 @@ func (x *LoadRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRecord.ProtoReflect.Descriptor instead.
 func (*LoadRecord) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{14}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *LoadRecord) GetName() []byte {
@@ -1268,7 +1438,7 @@ type SumRequest struct {
 
 func (x *SumRequest) Reset() {
 	*x = SumRequest{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[15]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1280,7 +1450,7 @@ func (x *SumRequest) String() string {
 func (*SumRequest) ProtoMessage() {}
 
 func (x *SumRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[15]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1293,7 +1463,7 @@ func (x *SumRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SumRequest.ProtoReflect.Descriptor instead.
 func (*SumRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{15}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SumRequest) GetClusterId() string {
@@ -1336,7 +1506,7 @@ type SumResponse struct {
 
 func (x *SumResponse) Reset() {
 	*x = SumResponse{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[16]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1348,7 +1518,7 @@ func (x *SumResponse) String() string {
 func (*SumResponse) ProtoMessage() {}
 
 func (x *SumResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[16]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1361,7 +1531,7 @@ func (x *SumResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SumResponse.ProtoReflect.Descriptor instead.
 func (*SumResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{16}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SumResponse) GetCode() Code {
@@ -1409,7 +1579,7 @@ type ListKeysRequest struct {
 
 func (x *ListKeysRequest) Reset() {
 	*x = ListKeysRequest{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[17]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1421,7 +1591,7 @@ func (x *ListKeysRequest) String() string {
 func (*ListKeysRequest) ProtoMessage() {}
 
 func (x *ListKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[17]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1434,7 +1604,7 @@ func (x *ListKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListKeysRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{17}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ListKeysRequest) GetClusterId() string {
@@ -1494,7 +1664,7 @@ type ListKeysResponse struct {
 
 func (x *ListKeysResponse) Reset() {
 	*x = ListKeysResponse{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[18]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1506,7 +1676,7 @@ func (x *ListKeysResponse) String() string {
 func (*ListKeysResponse) ProtoMessage() {}
 
 func (x *ListKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[18]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1519,7 +1689,7 @@ func (x *ListKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListKeysResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{18}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListKeysResponse) GetCode() Code {
@@ -1579,7 +1749,7 @@ type KeyDigest struct {
 
 func (x *KeyDigest) Reset() {
 	*x = KeyDigest{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[19]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1591,7 +1761,7 @@ func (x *KeyDigest) String() string {
 func (*KeyDigest) ProtoMessage() {}
 
 func (x *KeyDigest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[19]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1604,7 +1774,7 @@ func (x *KeyDigest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyDigest.ProtoReflect.Descriptor instead.
 func (*KeyDigest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{19}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *KeyDigest) GetName() []byte {
@@ -1657,7 +1827,7 @@ type LoadResponse struct {
 
 func (x *LoadResponse) Reset() {
 	*x = LoadResponse{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[20]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1669,7 +1839,7 @@ func (x *LoadResponse) String() string {
 func (*LoadResponse) ProtoMessage() {}
 
 func (x *LoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[20]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1682,7 +1852,7 @@ func (x *LoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadResponse.ProtoReflect.Descriptor instead.
 func (*LoadResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{20}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LoadResponse) GetCode() Code {
@@ -1738,7 +1908,16 @@ var File_flotilla_v1_backup_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x18flotilla/v1/backup.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/closure.proto\x1a\x14flotilla/v1/kv.proto\x1a\x1bflotilla/v1/migration.proto\"\xe7\x01\n" +
+	"\x18flotilla/v1/backup.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/closure.proto\x1a\x14flotilla/v1/kv.proto\x1a\x1bflotilla/v1/migration.proto\"5\n" +
+	"\x17RememberLocationRequest\x12\x1a\n" +
+	"\blocation\x18\x01 \x01(\fR\blocation\"\x1a\n" +
+	"\x18RememberLocationResponse\"1\n" +
+	"\x13FindLocationRequest\x12\x1a\n" +
+	"\blocation\x18\x01 \x01(\fR\blocation\"6\n" +
+	"\x14FindLocationResponse\x12\x1e\n" +
+	"\n" +
+	"remembered\x18\x01 \x01(\bR\n" +
+	"remembered\"\xe7\x01\n" +
 	"\x0eKeepLogRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x18\n" +
@@ -1899,7 +2078,10 @@ const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"\x04Load\x12\x18.flotilla.v1.LoadRequest\x1a\x19.flotilla.v1.LoadResponse\x128\n" +
 	"\x03Sum\x12\x17.flotilla.v1.SumRequest\x1a\x18.flotilla.v1.SumResponse\x12G\n" +
 	"\bListKeys\x12\x1c.flotilla.v1.ListKeysRequest\x1a\x1d.flotilla.v1.ListKeysResponse\x12D\n" +
-	"\aKeepLog\x12\x1b.flotilla.v1.KeepLogRequest\x1a\x1c.flotilla.v1.KeepLogResponseB<Z:github.com/flotilla-kv/flotilla/api/flotilla/v1;flotillav1b\x06proto3"
+	"\aKeepLog\x12\x1b.flotilla.v1.KeepLogRequest\x1a\x1c.flotilla.v1.KeepLogResponse2\xc7\x01\n" +
+	"\x0fBackupLocations\x12_\n" +
+	"\x10RememberLocation\x12$.flotilla.v1.RememberLocationRequest\x1a%.flotilla.v1.RememberLocationResponse\x12S\n" +
+	"\fFindLocation\x12 .flotilla.v1.FindLocationRequest\x1a!.flotilla.v1.FindLocationResponseB<Z:github.com/flotilla-kv/flotilla/api/flotilla/v1;flotillav1b\x06proto3"
 
 var (
 	file_flotilla_v1_backup_proto_rawDescOnce sync.Once
@@ -1914,70 +2096,78 @@ func file_flotilla_v1_backup_proto_rawDescGZIP() []byte {
 }
 
 var file_flotilla_v1_backup_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_flotilla_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_flotilla_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_flotilla_v1_backup_proto_goTypes = []any{
-	(CloseRequest_Step)(0),   // 0: flotilla.v1.CloseRequest.Step
-	(*KeepLogRequest)(nil),   // 1: flotilla.v1.KeepLogRequest
-	(*StoredLog)(nil),        // 2: flotilla.v1.StoredLog
-	(*KeepLogResponse)(nil),  // 3: flotilla.v1.KeepLogResponse
-	(*ReadStateRequest)(nil), // 4: flotilla.v1.ReadStateRequest
-	(*StatePiece)(nil),       // 5: flotilla.v1.StatePiece
-	(*StateMark)(nil),        // 6: flotilla.v1.StateMark
-	(*ReadLogRequest)(nil),   // 7: flotilla.v1.ReadLogRequest
-	(*ReadLogResponse)(nil),  // 8: flotilla.v1.ReadLogResponse
-	(*LogEntry)(nil),         // 9: flotilla.v1.LogEntry
-	(*MarkRequest)(nil),      // 10: flotilla.v1.MarkRequest
-	(*MarkResponse)(nil),     // 11: flotilla.v1.MarkResponse
-	(*CloseRequest)(nil),     // 12: flotilla.v1.CloseRequest
-	(*StandbyReport)(nil),    // 13: flotilla.v1.StandbyReport
-	(*LoadRequest)(nil),      // 14: flotilla.v1.LoadRequest
-	(*LoadRecord)(nil),       // 15: flotilla.v1.LoadRecord
-	(*SumRequest)(nil),       // 16: flotilla.v1.SumRequest
-	(*SumResponse)(nil),      // 17: flotilla.v1.SumResponse
-	(*ListKeysRequest)(nil),  // 18: flotilla.v1.ListKeysRequest
-	(*ListKeysResponse)(nil), // 19: flotilla.v1.ListKeysResponse
-	(*KeyDigest)(nil),        // 20: flotilla.v1.KeyDigest
-	(*LoadResponse)(nil),     // 21: flotilla.v1.LoadResponse
-	(Code)(0),                // 22: flotilla.v1.Code
-	(Closure_Reason)(0),      // 23: flotilla.v1.Closure.Reason
-	(*CopyDigest)(nil),       // 24: flotilla.v1.CopyDigest
-	(*Closure)(nil),          // 25: flotilla.v1.Closure
+	(CloseRequest_Step)(0),           // 0: flotilla.v1.CloseRequest.Step
+	(*RememberLocationRequest)(nil),  // 1: flotilla.v1.RememberLocationRequest
+	(*RememberLocationResponse)(nil), // 2: flotilla.v1.RememberLocationResponse
+	(*FindLocationRequest)(nil),      // 3: flotilla.v1.FindLocationRequest
+	(*FindLocationResponse)(nil),     // 4: flotilla.v1.FindLocationResponse
+	(*KeepLogRequest)(nil),           // 5: flotilla.v1.KeepLogRequest
+	(*StoredLog)(nil),                // 6: flotilla.v1.StoredLog
+	(*KeepLogResponse)(nil),          // 7: flotilla.v1.KeepLogResponse
+	(*ReadStateRequest)(nil),         // 8: flotilla.v1.ReadStateRequest
+	(*StatePiece)(nil),               // 9: flotilla.v1.StatePiece
+	(*StateMark)(nil),                // 10: flotilla.v1.StateMark
+	(*ReadLogRequest)(nil),           // 11: flotilla.v1.ReadLogRequest
+	(*ReadLogResponse)(nil),          // 12: flotilla.v1.ReadLogResponse
+	(*LogEntry)(nil),                 // 13: flotilla.v1.LogEntry
+	(*MarkRequest)(nil),              // 14: flotilla.v1.MarkRequest
+	(*MarkResponse)(nil),             // 15: flotilla.v1.MarkResponse
+	(*CloseRequest)(nil),             // 16: flotilla.v1.CloseRequest
+	(*StandbyReport)(nil),            // 17: flotilla.v1.StandbyReport
+	(*LoadRequest)(nil),              // 18: flotilla.v1.LoadRequest
+	(*LoadRecord)(nil),               // 19: flotilla.v1.LoadRecord
+	(*SumRequest)(nil),               // 20: flotilla.v1.SumRequest
+	(*SumResponse)(nil),              // 21: flotilla.v1.SumResponse
+	(*ListKeysRequest)(nil),          // 22: flotilla.v1.ListKeysRequest
+	(*ListKeysResponse)(nil),         // 23: flotilla.v1.ListKeysResponse
+	(*KeyDigest)(nil),                // 24: flotilla.v1.KeyDigest
+	(*LoadResponse)(nil),             // 25: flotilla.v1.LoadResponse
+	(Code)(0),                        // 26: flotilla.v1.Code
+	(Closure_Reason)(0),              // 27: flotilla.v1.Closure.Reason
+	(*CopyDigest)(nil),               // 28: flotilla.v1.CopyDigest
+	(*Closure)(nil),                  // 29: flotilla.v1.Closure
 }
 var file_flotilla_v1_backup_proto_depIdxs = []int32{
-	2,  // 0: flotilla.v1.KeepLogRequest.logs:type_name -> flotilla.v1.StoredLog
-	6,  // 1: flotilla.v1.StatePiece.mark:type_name -> flotilla.v1.StateMark
-	9,  // 2: flotilla.v1.ReadLogResponse.entries:type_name -> flotilla.v1.LogEntry
-	22, // 3: flotilla.v1.MarkResponse.code:type_name -> flotilla.v1.Code
+	6,  // 0: flotilla.v1.KeepLogRequest.logs:type_name -> flotilla.v1.StoredLog
+	10, // 1: flotilla.v1.StatePiece.mark:type_name -> flotilla.v1.StateMark
+	13, // 2: flotilla.v1.ReadLogResponse.entries:type_name -> flotilla.v1.LogEntry
+	26, // 3: flotilla.v1.MarkResponse.code:type_name -> flotilla.v1.Code
 	0,  // 4: flotilla.v1.CloseRequest.step:type_name -> flotilla.v1.CloseRequest.Step
-	23, // 5: flotilla.v1.CloseRequest.reason:type_name -> flotilla.v1.Closure.Reason
-	13, // 6: flotilla.v1.CloseRequest.standby:type_name -> flotilla.v1.StandbyReport
-	15, // 7: flotilla.v1.LoadRequest.records:type_name -> flotilla.v1.LoadRecord
-	22, // 8: flotilla.v1.SumResponse.code:type_name -> flotilla.v1.Code
-	24, // 9: flotilla.v1.SumResponse.sum:type_name -> flotilla.v1.CopyDigest
-	22, // 10: flotilla.v1.ListKeysResponse.code:type_name -> flotilla.v1.Code
-	20, // 11: flotilla.v1.ListKeysResponse.keys:type_name -> flotilla.v1.KeyDigest
-	15, // 12: flotilla.v1.ListKeysResponse.records:type_name -> flotilla.v1.LoadRecord
-	24, // 13: flotilla.v1.KeyDigest.sum:type_name -> flotilla.v1.CopyDigest
-	22, // 14: flotilla.v1.LoadResponse.code:type_name -> flotilla.v1.Code
-	25, // 15: flotilla.v1.LoadResponse.closure:type_name -> flotilla.v1.Closure
-	4,  // 16: flotilla.v1.Backup.ReadState:input_type -> flotilla.v1.ReadStateRequest
-	7,  // 17: flotilla.v1.Backup.ReadLog:input_type -> flotilla.v1.ReadLogRequest
-	10, // 18: flotilla.v1.Backup.Mark:input_type -> flotilla.v1.MarkRequest
-	12, // 19: flotilla.v1.Backup.Close:input_type -> flotilla.v1.CloseRequest
-	14, // 20: flotilla.v1.Backup.Load:input_type -> flotilla.v1.LoadRequest
-	16, // 21: flotilla.v1.Backup.Sum:input_type -> flotilla.v1.SumRequest
-	18, // 22: flotilla.v1.Backup.ListKeys:input_type -> flotilla.v1.ListKeysRequest
-	1,  // 23: flotilla.v1.Backup.KeepLog:input_type -> flotilla.v1.KeepLogRequest
-	5,  // 24: flotilla.v1.Backup.ReadState:output_type -> flotilla.v1.StatePiece
-	8,  // 25: flotilla.v1.Backup.ReadLog:output_type -> flotilla.v1.ReadLogResponse
-	11, // 26: flotilla.v1.Backup.Mark:output_type -> flotilla.v1.MarkResponse
-	21, // 27: flotilla.v1.Backup.Close:output_type -> flotilla.v1.LoadResponse
-	21, // 28: flotilla.v1.Backup.Load:output_type -> flotilla.v1.LoadResponse
-	17, // 29: flotilla.v1.Backup.Sum:output_type -> flotilla.v1.SumResponse
-	19, // 30: flotilla.v1.Backup.ListKeys:output_type -> flotilla.v1.ListKeysResponse
-	3,  // 31: flotilla.v1.Backup.KeepLog:output_type -> flotilla.v1.KeepLogResponse
-	24, // [24:32] is the sub-list for method output_type
-	16, // [16:24] is the sub-list for method input_type
+	27, // 5: flotilla.v1.CloseRequest.reason:type_name -> flotilla.v1.Closure.Reason
+	17, // 6: flotilla.v1.CloseRequest.standby:type_name -> flotilla.v1.StandbyReport
+	19, // 7: flotilla.v1.LoadRequest.records:type_name -> flotilla.v1.LoadRecord
+	26, // 8: flotilla.v1.SumResponse.code:type_name -> flotilla.v1.Code
+	28, // 9: flotilla.v1.SumResponse.sum:type_name -> flotilla.v1.CopyDigest
+	26, // 10: flotilla.v1.ListKeysResponse.code:type_name -> flotilla.v1.Code
+	24, // 11: flotilla.v1.ListKeysResponse.keys:type_name -> flotilla.v1.KeyDigest
+	19, // 12: flotilla.v1.ListKeysResponse.records:type_name -> flotilla.v1.LoadRecord
+	28, // 13: flotilla.v1.KeyDigest.sum:type_name -> flotilla.v1.CopyDigest
+	26, // 14: flotilla.v1.LoadResponse.code:type_name -> flotilla.v1.Code
+	29, // 15: flotilla.v1.LoadResponse.closure:type_name -> flotilla.v1.Closure
+	8,  // 16: flotilla.v1.Backup.ReadState:input_type -> flotilla.v1.ReadStateRequest
+	11, // 17: flotilla.v1.Backup.ReadLog:input_type -> flotilla.v1.ReadLogRequest
+	14, // 18: flotilla.v1.Backup.Mark:input_type -> flotilla.v1.MarkRequest
+	16, // 19: flotilla.v1.Backup.Close:input_type -> flotilla.v1.CloseRequest
+	18, // 20: flotilla.v1.Backup.Load:input_type -> flotilla.v1.LoadRequest
+	20, // 21: flotilla.v1.Backup.Sum:input_type -> flotilla.v1.SumRequest
+	22, // 22: flotilla.v1.Backup.ListKeys:input_type -> flotilla.v1.ListKeysRequest
+	5,  // 23: flotilla.v1.Backup.KeepLog:input_type -> flotilla.v1.KeepLogRequest
+	1,  // 24: flotilla.v1.BackupLocations.RememberLocation:input_type -> flotilla.v1.RememberLocationRequest
+	3,  // 25: flotilla.v1.BackupLocations.FindLocation:input_type -> flotilla.v1.FindLocationRequest
+	9,  // 26: flotilla.v1.Backup.ReadState:output_type -> flotilla.v1.StatePiece
+	12, // 27: flotilla.v1.Backup.ReadLog:output_type -> flotilla.v1.ReadLogResponse
+	15, // 28: flotilla.v1.Backup.Mark:output_type -> flotilla.v1.MarkResponse
+	25, // 29: flotilla.v1.Backup.Close:output_type -> flotilla.v1.LoadResponse
+	25, // 30: flotilla.v1.Backup.Load:output_type -> flotilla.v1.LoadResponse
+	21, // 31: flotilla.v1.Backup.Sum:output_type -> flotilla.v1.SumResponse
+	23, // 32: flotilla.v1.Backup.ListKeys:output_type -> flotilla.v1.ListKeysResponse
+	7,  // 33: flotilla.v1.Backup.KeepLog:output_type -> flotilla.v1.KeepLogResponse
+	2,  // 34: flotilla.v1.BackupLocations.RememberLocation:output_type -> flotilla.v1.RememberLocationResponse
+	4,  // 35: flotilla.v1.BackupLocations.FindLocation:output_type -> flotilla.v1.FindLocationResponse
+	26, // [26:36] is the sub-list for method output_type
+	16, // [16:26] is the sub-list for method input_type
 	16, // [16:16] is the sub-list for extension type_name
 	16, // [16:16] is the sub-list for extension extendee
 	0,  // [0:16] is the sub-list for field type_name
@@ -1997,9 +2187,9 @@ func file_flotilla_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_backup_proto_rawDesc), len(file_flotilla_v1_backup_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   21,
+			NumMessages:   25,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_flotilla_v1_backup_proto_goTypes,
 		DependencyIndexes: file_flotilla_v1_backup_proto_depIdxs,

@@ -415,3 +415,153 @@ var Backup_ServiceDesc = grpc.ServiceDesc{
 	},
 	Metadata: "flotilla/v1/backup.proto",
 }
+
+const (
+	BackupLocations_RememberLocation_FullMethodName = "/flotilla.v1.BackupLocations/RememberLocation"
+	BackupLocations_FindLocation_FullMethodName     = "/flotilla.v1.BackupLocations/FindLocation"
+)
+
+// BackupLocationsClient is the client API for BackupLocations service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// BackupLocations remembers where the cluster has stored backups. Any node accepts any call. Releases before 0.9.0 do not
+// have this service, and nothing is remembered below feature level 9.
+type BackupLocationsClient interface {
+	// RememberLocation notes that a location has a backup. It may be repeated.
+	RememberLocation(ctx context.Context, in *RememberLocationRequest, opts ...grpc.CallOption) (*RememberLocationResponse, error)
+	// FindLocation reports whether a location is remembered, with a linearizable read.
+	FindLocation(ctx context.Context, in *FindLocationRequest, opts ...grpc.CallOption) (*FindLocationResponse, error)
+}
+
+type backupLocationsClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewBackupLocationsClient(cc grpc.ClientConnInterface) BackupLocationsClient {
+	return &backupLocationsClient{cc}
+}
+
+func (c *backupLocationsClient) RememberLocation(ctx context.Context, in *RememberLocationRequest, opts ...grpc.CallOption) (*RememberLocationResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RememberLocationResponse)
+	err := c.cc.Invoke(ctx, BackupLocations_RememberLocation_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *backupLocationsClient) FindLocation(ctx context.Context, in *FindLocationRequest, opts ...grpc.CallOption) (*FindLocationResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FindLocationResponse)
+	err := c.cc.Invoke(ctx, BackupLocations_FindLocation_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// BackupLocationsServer is the server API for BackupLocations service.
+// All implementations must embed UnimplementedBackupLocationsServer
+// for forward compatibility.
+//
+// BackupLocations remembers where the cluster has stored backups. Any node accepts any call. Releases before 0.9.0 do not
+// have this service, and nothing is remembered below feature level 9.
+type BackupLocationsServer interface {
+	// RememberLocation notes that a location has a backup. It may be repeated.
+	RememberLocation(context.Context, *RememberLocationRequest) (*RememberLocationResponse, error)
+	// FindLocation reports whether a location is remembered, with a linearizable read.
+	FindLocation(context.Context, *FindLocationRequest) (*FindLocationResponse, error)
+	mustEmbedUnimplementedBackupLocationsServer()
+}
+
+// UnimplementedBackupLocationsServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedBackupLocationsServer struct{}
+
+func (UnimplementedBackupLocationsServer) RememberLocation(context.Context, *RememberLocationRequest) (*RememberLocationResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RememberLocation not implemented")
+}
+func (UnimplementedBackupLocationsServer) FindLocation(context.Context, *FindLocationRequest) (*FindLocationResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method FindLocation not implemented")
+}
+func (UnimplementedBackupLocationsServer) mustEmbedUnimplementedBackupLocationsServer() {}
+func (UnimplementedBackupLocationsServer) testEmbeddedByValue()                         {}
+
+// UnsafeBackupLocationsServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to BackupLocationsServer will
+// result in compilation errors.
+type UnsafeBackupLocationsServer interface {
+	mustEmbedUnimplementedBackupLocationsServer()
+}
+
+func RegisterBackupLocationsServer(s grpc.ServiceRegistrar, srv BackupLocationsServer) {
+	// If the following call panics, it indicates UnimplementedBackupLocationsServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&BackupLocations_ServiceDesc, srv)
+}
+
+func _BackupLocations_RememberLocation_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RememberLocationRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupLocationsServer).RememberLocation(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: BackupLocations_RememberLocation_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupLocationsServer).RememberLocation(ctx, req.(*RememberLocationRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _BackupLocations_FindLocation_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FindLocationRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupLocationsServer).FindLocation(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: BackupLocations_FindLocation_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupLocationsServer).FindLocation(ctx, req.(*FindLocationRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// BackupLocations_ServiceDesc is the grpc.ServiceDesc for BackupLocations service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var BackupLocations_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "flotilla.v1.BackupLocations",
+	HandlerType: (*BackupLocationsServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "RememberLocation",
+			Handler:    _BackupLocations_RememberLocation_Handler,
+		},
+		{
+			MethodName: "FindLocation",
+			Handler:    _BackupLocations_FindLocation_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "flotilla/v1/backup.proto",
+}

@@ -352,8 +352,11 @@ type RegisterRequest struct {
 	// certificate_names has the common names of the certificates that the node uses, or is about to use. It is empty
 	// without TLS, and is ignored below feature level 9.
 	CertificateNames [][]byte `protobuf:"bytes,14,rep,name=certificate_names,json=certificateNames,proto3" json:"certificate_names,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// users_before_recovery has the users that the node knew before the latest recovery of the config group. They replace
+	// older ones, unless users have changed since. The field is ignored below feature level 9.
+	UsersBeforeRecovery *Users `protobuf:"bytes,15,opt,name=users_before_recovery,json=usersBeforeRecovery,proto3" json:"users_before_recovery,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *RegisterRequest) Reset() {
@@ -484,13 +487,23 @@ func (x *RegisterRequest) GetCertificateNames() [][]byte {
 	return nil
 }
 
+func (x *RegisterRequest) GetUsersBeforeRecovery() *Users {
+	if x != nil {
+		return x.UsersBeforeRecovery
+	}
+	return nil
+}
+
 type RegisterResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	NodeId        uint64                 `protobuf:"varint,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	Map           *ShardMap              `protobuf:"bytes,3,opt,name=map,proto3" json:"map,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	NodeId    uint64                 `protobuf:"varint,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Map       *ShardMap              `protobuf:"bytes,3,opt,name=map,proto3" json:"map,omitempty"`
+	// recovered_users_revision is the revision, from before the latest recovery of the config group, of the newest users
+	// that the recovered cluster has got. It is 0 below feature level 9.
+	RecoveredUsersRevision uint64 `protobuf:"varint,4,opt,name=recovered_users_revision,json=recoveredUsersRevision,proto3" json:"recovered_users_revision,omitempty"`
+	unknownFields          protoimpl.UnknownFields
+	sizeCache              protoimpl.SizeCache
 }
 
 func (x *RegisterResponse) Reset() {
@@ -542,6 +555,13 @@ func (x *RegisterResponse) GetMap() *ShardMap {
 		return x.Map
 	}
 	return nil
+}
+
+func (x *RegisterResponse) GetRecoveredUsersRevision() uint64 {
+	if x != nil {
+		return x.RecoveredUsersRevision
+	}
+	return 0
 }
 
 type GetMapRequest struct {
@@ -7923,7 +7943,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\vInitRefusal\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\rR\bprotocol\"&\n" +
 	"\fJoinObstacle\x12\x16\n" +
-	"\x06reason\x18\x01 \x01(\tR\x06reason\"\xac\x03\n" +
+	"\x06reason\x18\x01 \x01(\tR\x06reason\"\xf4\x03\n" +
 	"\x0fRegisterRequest\x12\x1b\n" +
 	"\trandom_id\x18\x01 \x01(\tR\brandomId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -7941,12 +7961,14 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\bprotocol\x18\v \x01(\rR\bprotocol\x12'\n" +
 	"\x0foldest_protocol\x18\f \x01(\rR\x0eoldestProtocol\x12!\n" +
 	"\fcluster_name\x18\r \x01(\tR\vclusterName\x12+\n" +
-	"\x11certificate_names\x18\x0e \x03(\fR\x10certificateNames\"s\n" +
+	"\x11certificate_names\x18\x0e \x03(\fR\x10certificateNames\x12F\n" +
+	"\x15users_before_recovery\x18\x0f \x01(\v2\x12.flotilla.v1.UsersR\x13usersBeforeRecovery\"\xad\x01\n" +
 	"\x10RegisterResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\x04R\x06nodeId\x12'\n" +
-	"\x03map\x18\x03 \x01(\v2\x15.flotilla.v1.ShardMapR\x03map\"\x8a\x01\n" +
+	"\x03map\x18\x03 \x01(\v2\x15.flotilla.v1.ShardMapR\x03map\x128\n" +
+	"\x18recovered_users_revision\x18\x04 \x01(\x04R\x16recoveredUsersRevision\"\x8a\x01\n" +
 	"\rGetMapRequest\x12\"\n" +
 	"\flinearizable\x18\x01 \x01(\bR\flinearizable\x12(\n" +
 	"\rchanges_since\x18\x02 \x01(\x06H\x00R\fchangesSince\x88\x01\x01\x12\x19\n" +
@@ -8757,143 +8779,144 @@ var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(*Oversight)(nil),             // 101: flotilla.v1.Oversight
 }
 var file_flotilla_v1_cluster_proto_depIdxs = []int32{
-	9,   // 0: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
-	14,  // 1: flotilla.v1.ShardMap.shards:type_name -> flotilla.v1.Assignment
-	15,  // 2: flotilla.v1.ShardMap.groups:type_name -> flotilla.v1.Group
-	17,  // 3: flotilla.v1.ShardMap.nodes:type_name -> flotilla.v1.Node
-	11,  // 4: flotilla.v1.ShardMap.users:type_name -> flotilla.v1.Users
-	10,  // 5: flotilla.v1.ShardMap.change:type_name -> flotilla.v1.MapChange
-	0,   // 6: flotilla.v1.ShardMap.hash:type_name -> flotilla.v1.KeyHash
-	89,  // 7: flotilla.v1.ShardMap.holds:type_name -> flotilla.v1.CopyHolds
-	13,  // 8: flotilla.v1.Users.users:type_name -> flotilla.v1.User
-	12,  // 9: flotilla.v1.Users.node_certificates:type_name -> flotilla.v1.NodeCertificate
-	16,  // 10: flotilla.v1.Group.members:type_name -> flotilla.v1.GroupMember
-	21,  // 11: flotilla.v1.ClusterStatus.nodes:type_name -> flotilla.v1.NodeStatus
-	22,  // 12: flotilla.v1.ClusterStatus.groups:type_name -> flotilla.v1.GroupStatus
-	27,  // 13: flotilla.v1.ClusterStatus.shards:type_name -> flotilla.v1.ShardStatus
-	66,  // 14: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
-	37,  // 15: flotilla.v1.ClusterStatus.loads:type_name -> flotilla.v1.GroupLoad
-	20,  // 16: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
-	35,  // 17: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
-	36,  // 18: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
-	90,  // 19: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
-	91,  // 20: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
-	92,  // 21: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
-	0,   // 22: flotilla.v1.ClusterStatus.hash:type_name -> flotilla.v1.KeyHash
-	89,  // 23: flotilla.v1.ClusterStatus.holds:type_name -> flotilla.v1.CopyHolds
-	93,  // 24: flotilla.v1.ClusterStatus.waits:type_name -> flotilla.v1.Wait
-	17,  // 25: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
-	94,  // 26: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
-	93,  // 27: flotilla.v1.NodeStatus.waits:type_name -> flotilla.v1.Wait
-	26,  // 28: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
-	23,  // 29: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
-	95,  // 30: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
-	26,  // 31: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
-	25,  // 32: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
-	24,  // 33: flotilla.v1.GroupSize.fullest_etcds:type_name -> flotilla.v1.EtcdSize
-	96,  // 34: flotilla.v1.GetNodeReportRequest.idle_goals:type_name -> flotilla.v1.IdleGoals
-	22,  // 35: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
-	27,  // 36: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
-	53,  // 37: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
-	37,  // 38: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
-	37,  // 39: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
-	79,  // 40: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
-	20,  // 41: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
-	34,  // 42: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
-	73,  // 43: flotilla.v1.NodeReport.maintenances:type_name -> flotilla.v1.Maintenances
-	35,  // 44: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
-	36,  // 45: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
-	33,  // 46: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
-	30,  // 47: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
-	31,  // 48: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
-	97,  // 49: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
-	98,  // 50: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
-	99,  // 51: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
-	94,  // 52: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
-	100, // 53: flotilla.v1.NodeReport.links:type_name -> flotilla.v1.Links
-	101, // 54: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
-	92,  // 55: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
-	93,  // 56: flotilla.v1.NodeReport.waits:type_name -> flotilla.v1.Wait
-	99,  // 57: flotilla.v1.NodeReport.planner_concerns:type_name -> flotilla.v1.Concern
-	93,  // 58: flotilla.v1.NodeReport.lost_shards:type_name -> flotilla.v1.Wait
-	32,  // 59: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
-	38,  // 60: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
-	39,  // 61: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
-	15,  // 62: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
-	75,  // 63: flotilla.v1.Config.pins:type_name -> flotilla.v1.Pins
-	44,  // 64: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
-	45,  // 65: flotilla.v1.Event.cleared:type_name -> flotilla.v1.ClearedRange
-	48,  // 66: flotilla.v1.RecordClearsRequest.clears:type_name -> flotilla.v1.ClearRecord
-	45,  // 67: flotilla.v1.ClearRecord.range:type_name -> flotilla.v1.ClearedRange
-	54,  // 68: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
-	55,  // 69: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
-	56,  // 70: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
-	52,  // 71: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
-	51,  // 72: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
-	50,  // 73: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
-	16,  // 74: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
-	53,  // 75: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
-	27,  // 76: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
-	66,  // 77: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
-	68,  // 78: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
-	60,  // 79: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
-	76,  // 80: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
-	70,  // 81: flotilla.v1.ChangeClusterRequest.move_shards:type_name -> flotilla.v1.MoveShards
-	71,  // 82: flotilla.v1.ChangeClusterRequest.drain_nodes:type_name -> flotilla.v1.DrainNodes
-	74,  // 83: flotilla.v1.ChangeClusterRequest.move_replica:type_name -> flotilla.v1.MoveReplica
-	72,  // 84: flotilla.v1.ChangeClusterRequest.maintain_node:type_name -> flotilla.v1.MaintainNode
-	80,  // 85: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
-	78,  // 86: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
-	77,  // 87: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
-	60,  // 88: flotilla.v1.MoveShards.shards:type_name -> flotilla.v1.MoveShardRequest
-	88,  // 89: flotilla.v1.Maintenances.until_ms:type_name -> flotilla.v1.Maintenances.UntilMsEntry
-	74,  // 90: flotilla.v1.Pins.moving:type_name -> flotilla.v1.MoveReplica
-	74,  // 91: flotilla.v1.Pins.placed:type_name -> flotilla.v1.MoveReplica
-	79,  // 92: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
-	82,  // 93: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
-	83,  // 94: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
-	84,  // 95: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
-	81,  // 96: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
-	87,  // 97: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
-	44,  // 98: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
-	86,  // 99: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
-	1,   // 100: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
-	5,   // 101: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
-	7,   // 102: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
-	8,   // 103: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
-	18,  // 104: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
-	28,  // 105: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
-	40,  // 106: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
-	42,  // 107: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
-	49,  // 108: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
-	58,  // 109: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
-	60,  // 110: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
-	62,  // 111: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
-	64,  // 112: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
-	67,  // 113: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
-	85,  // 114: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
-	46,  // 115: flotilla.v1.Clears.RecordClears:input_type -> flotilla.v1.RecordClearsRequest
-	2,   // 116: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
-	6,   // 117: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
-	9,   // 118: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
-	9,   // 119: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
-	19,  // 120: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
-	29,  // 121: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
-	41,  // 122: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
-	43,  // 123: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
-	57,  // 124: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
-	59,  // 125: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
-	61,  // 126: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
-	63,  // 127: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
-	65,  // 128: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
-	69,  // 129: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
-	86,  // 130: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
-	47,  // 131: flotilla.v1.Clears.RecordClears:output_type -> flotilla.v1.RecordClearsResponse
-	116, // [116:132] is the sub-list for method output_type
-	100, // [100:116] is the sub-list for method input_type
-	100, // [100:100] is the sub-list for extension type_name
-	100, // [100:100] is the sub-list for extension extendee
-	0,   // [0:100] is the sub-list for field type_name
+	11,  // 0: flotilla.v1.RegisterRequest.users_before_recovery:type_name -> flotilla.v1.Users
+	9,   // 1: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
+	14,  // 2: flotilla.v1.ShardMap.shards:type_name -> flotilla.v1.Assignment
+	15,  // 3: flotilla.v1.ShardMap.groups:type_name -> flotilla.v1.Group
+	17,  // 4: flotilla.v1.ShardMap.nodes:type_name -> flotilla.v1.Node
+	11,  // 5: flotilla.v1.ShardMap.users:type_name -> flotilla.v1.Users
+	10,  // 6: flotilla.v1.ShardMap.change:type_name -> flotilla.v1.MapChange
+	0,   // 7: flotilla.v1.ShardMap.hash:type_name -> flotilla.v1.KeyHash
+	89,  // 8: flotilla.v1.ShardMap.holds:type_name -> flotilla.v1.CopyHolds
+	13,  // 9: flotilla.v1.Users.users:type_name -> flotilla.v1.User
+	12,  // 10: flotilla.v1.Users.node_certificates:type_name -> flotilla.v1.NodeCertificate
+	16,  // 11: flotilla.v1.Group.members:type_name -> flotilla.v1.GroupMember
+	21,  // 12: flotilla.v1.ClusterStatus.nodes:type_name -> flotilla.v1.NodeStatus
+	22,  // 13: flotilla.v1.ClusterStatus.groups:type_name -> flotilla.v1.GroupStatus
+	27,  // 14: flotilla.v1.ClusterStatus.shards:type_name -> flotilla.v1.ShardStatus
+	66,  // 15: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
+	37,  // 16: flotilla.v1.ClusterStatus.loads:type_name -> flotilla.v1.GroupLoad
+	20,  // 17: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
+	35,  // 18: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
+	36,  // 19: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
+	90,  // 20: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
+	91,  // 21: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
+	92,  // 22: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
+	0,   // 23: flotilla.v1.ClusterStatus.hash:type_name -> flotilla.v1.KeyHash
+	89,  // 24: flotilla.v1.ClusterStatus.holds:type_name -> flotilla.v1.CopyHolds
+	93,  // 25: flotilla.v1.ClusterStatus.waits:type_name -> flotilla.v1.Wait
+	17,  // 26: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
+	94,  // 27: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
+	93,  // 28: flotilla.v1.NodeStatus.waits:type_name -> flotilla.v1.Wait
+	26,  // 29: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
+	23,  // 30: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
+	95,  // 31: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
+	26,  // 32: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
+	25,  // 33: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
+	24,  // 34: flotilla.v1.GroupSize.fullest_etcds:type_name -> flotilla.v1.EtcdSize
+	96,  // 35: flotilla.v1.GetNodeReportRequest.idle_goals:type_name -> flotilla.v1.IdleGoals
+	22,  // 36: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
+	27,  // 37: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
+	53,  // 38: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
+	37,  // 39: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
+	37,  // 40: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
+	79,  // 41: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
+	20,  // 42: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
+	34,  // 43: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
+	73,  // 44: flotilla.v1.NodeReport.maintenances:type_name -> flotilla.v1.Maintenances
+	35,  // 45: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
+	36,  // 46: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
+	33,  // 47: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
+	30,  // 48: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
+	31,  // 49: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
+	97,  // 50: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
+	98,  // 51: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
+	99,  // 52: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
+	94,  // 53: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
+	100, // 54: flotilla.v1.NodeReport.links:type_name -> flotilla.v1.Links
+	101, // 55: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
+	92,  // 56: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
+	93,  // 57: flotilla.v1.NodeReport.waits:type_name -> flotilla.v1.Wait
+	99,  // 58: flotilla.v1.NodeReport.planner_concerns:type_name -> flotilla.v1.Concern
+	93,  // 59: flotilla.v1.NodeReport.lost_shards:type_name -> flotilla.v1.Wait
+	32,  // 60: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
+	38,  // 61: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
+	39,  // 62: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
+	15,  // 63: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
+	75,  // 64: flotilla.v1.Config.pins:type_name -> flotilla.v1.Pins
+	44,  // 65: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
+	45,  // 66: flotilla.v1.Event.cleared:type_name -> flotilla.v1.ClearedRange
+	48,  // 67: flotilla.v1.RecordClearsRequest.clears:type_name -> flotilla.v1.ClearRecord
+	45,  // 68: flotilla.v1.ClearRecord.range:type_name -> flotilla.v1.ClearedRange
+	54,  // 69: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
+	55,  // 70: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
+	56,  // 71: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
+	52,  // 72: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
+	51,  // 73: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
+	50,  // 74: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
+	16,  // 75: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
+	53,  // 76: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
+	27,  // 77: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
+	66,  // 78: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
+	68,  // 79: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
+	60,  // 80: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
+	76,  // 81: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
+	70,  // 82: flotilla.v1.ChangeClusterRequest.move_shards:type_name -> flotilla.v1.MoveShards
+	71,  // 83: flotilla.v1.ChangeClusterRequest.drain_nodes:type_name -> flotilla.v1.DrainNodes
+	74,  // 84: flotilla.v1.ChangeClusterRequest.move_replica:type_name -> flotilla.v1.MoveReplica
+	72,  // 85: flotilla.v1.ChangeClusterRequest.maintain_node:type_name -> flotilla.v1.MaintainNode
+	80,  // 86: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
+	78,  // 87: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
+	77,  // 88: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
+	60,  // 89: flotilla.v1.MoveShards.shards:type_name -> flotilla.v1.MoveShardRequest
+	88,  // 90: flotilla.v1.Maintenances.until_ms:type_name -> flotilla.v1.Maintenances.UntilMsEntry
+	74,  // 91: flotilla.v1.Pins.moving:type_name -> flotilla.v1.MoveReplica
+	74,  // 92: flotilla.v1.Pins.placed:type_name -> flotilla.v1.MoveReplica
+	79,  // 93: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
+	82,  // 94: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
+	83,  // 95: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
+	84,  // 96: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
+	81,  // 97: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
+	87,  // 98: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
+	44,  // 99: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
+	86,  // 100: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
+	1,   // 101: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
+	5,   // 102: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
+	7,   // 103: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
+	8,   // 104: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
+	18,  // 105: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
+	28,  // 106: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
+	40,  // 107: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
+	42,  // 108: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
+	49,  // 109: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
+	58,  // 110: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
+	60,  // 111: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
+	62,  // 112: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
+	64,  // 113: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
+	67,  // 114: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
+	85,  // 115: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
+	46,  // 116: flotilla.v1.Clears.RecordClears:input_type -> flotilla.v1.RecordClearsRequest
+	2,   // 117: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
+	6,   // 118: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
+	9,   // 119: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
+	9,   // 120: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
+	19,  // 121: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
+	29,  // 122: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
+	41,  // 123: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
+	43,  // 124: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
+	57,  // 125: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
+	59,  // 126: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
+	61,  // 127: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
+	63,  // 128: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
+	65,  // 129: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
+	69,  // 130: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
+	86,  // 131: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
+	47,  // 132: flotilla.v1.Clears.RecordClears:output_type -> flotilla.v1.RecordClearsResponse
+	117, // [117:133] is the sub-list for method output_type
+	101, // [101:117] is the sub-list for method input_type
+	101, // [101:101] is the sub-list for extension type_name
+	101, // [101:101] is the sub-list for extension extendee
+	0,   // [0:101] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_cluster_proto_init() }
