@@ -140,6 +140,8 @@ func rpcs(n testNode) []rpc {
 		{"Backup/ReadLog", nil, backupUsers},
 		{"Backup/Mark", nil, backupUsers},
 		{"Backup/KeepLog", nil, backupUsers},
+		{"BackupLocations/RememberLocation", nil, backupUsers},
+		{"BackupLocations/FindLocation", nil, backupUsers},
 		{"Closures/Describe", nil, backupUsers},
 		{"Backup/Sum", nil, backupUsers},
 		{"Backup/ListKeys", nil, backupUsers},

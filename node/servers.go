@@ -84,6 +84,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	flotillav1.RegisterSettingsServer(s.grpc, n.ctrl.Settings())
 	flotillav1.RegisterHoldsServer(s.grpc, shardctrler.NewHoldsServer(n.ctrl))
 	flotillav1.RegisterClearsServer(s.grpc, shardctrler.NewClearsServer(n.ctrl))
+	flotillav1.RegisterBackupLocationsServer(s.grpc, shardctrler.NewBackupLocationsServer(n.ctrl))
 	flotillav1.RegisterVerifierServer(s.grpc, n.ctrl.Verifier())
 	flotillav1.RegisterCopiesServer(s.grpc, shardctrler.NewCopiesServer(n.ctrl))
 	flotillav1.RegisterClientsServer(s.grpc, top.NewServer(n.admission))

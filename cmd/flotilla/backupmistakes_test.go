@@ -154,10 +154,43 @@ func expectNothingOutdated(t *testing.T, dir string) {
 	}
 }
 
-func TestABackupSaysThatALocationIsNew(t *testing.T) {
+// A share that is not mounted looks like an empty or missing directory.
+func TestALocationThatHasBecomeEmptyIsRefused(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.createWithBackup()
-		c.expect("backup create "+t.TempDir(), exitOK, "has no backups yet")
+		c.Bootstrap(3, smallShape)
+		mountPoint := t.TempDir()
+		nightly, archived := filepath.Join(mountPoint, "nightly"), filepath.Join(mountPoint, "archived")
+		c.mustRun("put old 1", "backup create "+nightly)
+		c.runArchive(archived)
+		c.noError(os.RemoveAll(nightly), os.RemoveAll(archived), os.Mkdir(nightly, 0o700))
+		c.Kill(0)
+		for _, dest := range []string{nightly, archived, "file://" + nightly + "/"} {
+			c.expect("backup create "+dest, exitFailed, "--new-location")
+			c.expect("backup archive "+dest, exitFailed, "--new-location")
+		}
+		// Both calls fail if the commands have left anything.
+		c.noError(os.Remove(nightly), os.Remove(mountPoint))
+
+		c.mustRun("backup create "+t.TempDir(), "backup create --new-location "+nightly, "backup create "+nightly)
+		if out := c.runArchive("--new-location " + archived); !strings.Contains(out, "The archive begins") {
+			t.Errorf("the archive says %q, want that it begins", out)
+		}
+		eachFile(t, filepath.Join(nightly, "records", "*"), os.Remove)
+		c.expect("backup create "+nightly, exitFailed, "--new-location")
+	})
+}
+
+func TestALocationIsNewUntilItHasABackup(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Bootstrap(1, smallShape)
+		c.mustRun("put large " + strings.Repeat("x", 100_000))
+		dir := t.TempDir()
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		if code := c.run(ctx, "backup create --rate 1 "+dir, nil, io.Discard); code == exitOK {
+			t.Fatal("the backup was not interrupted")
+		}
+		c.mustRun("backup create " + dir)
 	})
 }
 

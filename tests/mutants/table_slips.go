@@ -53,6 +53,12 @@ func slipMutants() []*mutant {
 			killers: by(tool, "TestABackupWithLostShardsIsRefused"),
 		},
 		{
+			name:    "slip-backup-fills-mount-point",
+			breaks:  "a backup location that has become empty is refused",
+			changes: in("internal/ops/backupjob/location.go", "if wasUsed {", "if wasUsed && false {"),
+			killers: by(tool, "TestALocationThatHasBecomeEmptyIsRefused"),
+		},
+		{
 			name:   "slip-closed-cluster-takes-location",
 			breaks: "a cluster that cannot be backed up does not take over a backup location",
 			changes: in("internal/ops/backupjob/guards.go",

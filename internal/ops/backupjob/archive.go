@@ -34,6 +34,8 @@ type Archiver struct {
 	lacksUsers bool
 	compactor  *compactor
 	lostShards lostShardsWatch
+	// rememberedAt is when the cluster was last told of the location.
+	rememberedAt time.Time
 	// storedBytes is the number of bytes that had been written to the location when the last record was saved.
 	storedBytes int64
 }
@@ -117,6 +119,7 @@ func (a *Archiver) afterSave(ctx context.Context, r *backup.Record) error {
 	if time.Since(a.lostShards.checkedAt) >= lostShardsEvery {
 		a.lostShards.check(ctx)
 	}
+	a.remindCluster(ctx)
 	if !a.lostShards.areLost {
 		completeCtx, cancel := context.WithTimeout(ctx, completeTimeout)
 		_ = backup.ReportSaved(completeCtx, a.Nodes, r) // Only flotilla status needs this, and the next record repeats it.
@@ -142,6 +145,21 @@ func (a *Archiver) afterSave(ctx context.Context, r *backup.Record) error {
 	a.compactor.mustKeepAll.Store(a.lostShards.mustKeepAll())
 	a.compactor.addRecord(ctx, r)
 	return nil
+}
+
+// remindEvery is how often an archive tells the cluster of its location. Once is not enough, because the cluster may
+// reach feature level 9 later, and forgets the locations that nobody uses.
+const remindEvery = time.Minute
+
+// remindCluster tells the cluster of the location, if that is due.
+func (a *Archiver) remindCluster(ctx context.Context) {
+	if time.Since(a.rememberedAt) < remindEvery {
+		return
+	}
+	a.rememberedAt = time.Now()
+	if err := rememberLocation(ctx, a.Cluster, a.Repository); err != nil && ctx.Err() == nil {
+		fmt.Fprintln(a.Out, "The archive continues, but", err)
+	}
 }
 
 // freeSpace deletes outdated backups when the location is full. It deletes the records first, because taking the

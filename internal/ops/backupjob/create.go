@@ -76,6 +76,9 @@ func (b *Creation) Run(ctx context.Context) error {
 	}
 	err = errors.Join(err, announceBackup(ctx, b.Out, b.nodes, r))
 	// These failures come after the backup, because having it is still better than having none.
+	if rememberErr := rememberLocation(ctx, b.Cluster, b.Repository); rememberErr != nil {
+		err = errors.Join(err, fmt.Errorf("backup %s is saved, but %w", r.Name, rememberErr))
+	}
 	for _, risk := range b.Repository.Risks(ctx) {
 		err = errors.Join(err, fmt.Errorf("backup %s is saved, but %s", r.Name, risk))
 	}

@@ -4,14 +4,12 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"slices"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/waits"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
-	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -34,7 +32,6 @@ func (b *Creation) check(ctx context.Context) error {
 	if b.mustKeepAll && b.Retention > 0 {
 		fmt.Fprintln(b.Stderr, retentionSuspendedText)
 	}
-	warnOfNewLocation(ctx, b.Stderr, b.Repository, s)
 	if takesOver {
 		return b.checkTakeOver(ctx, s)
 	}
@@ -116,18 +113,6 @@ func (w *lostShardsWatch) check(ctx context.Context) {
 		fmt.Fprintln(w.out, retentionSuspendedText)
 	}
 	w.hasBrokenValues = reportsBrokenValues(s)
-}
-
-// warnOfNewLocation warns if the location is empty although the cluster was backed up before. Some scripts use a new
-// location each time, so this is not an error.
-func warnOfNewLocation(ctx context.Context, stderr io.Writer, repo *repository.Repository, s *flotillav1.ClusterStatus) {
-	if !slices.ContainsFunc(s.GetGroups(), func(g *flotillav1.GroupStatus) bool { return g.GetBackedUp() != 0 }) {
-		return
-	}
-	if names, err := repo.Names(ctx); err == nil && len(names) == 0 {
-		fmt.Fprintf(stderr, "flotilla: warning: %s has no backups yet, although this cluster was backed up before. "+
-			"If you expected some, check the path, and that its disk is mounted\n", repo)
-	}
 }
 
 // checkTakeOver returns an error unless the cluster can plausibly replace the owner of the location. After a

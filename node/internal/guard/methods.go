@@ -94,6 +94,9 @@ var methods = map[string]permission{
 	v1.Backup_Close_FullMethodName:     needRestore,
 	v1.Backup_Load_FullMethodName:      needRestore,
 
+	v1.BackupLocations_RememberLocation_FullMethodName: needBackup,
+	v1.BackupLocations_FindLocation_FullMethodName:     needBackup,
+
 	v1.LiveRestore_FindKeys_FullMethodName:   needBackup,
 	v1.LiveRestore_InsertKeys_FullMethodName: needRestore,
 
@@ -177,6 +180,8 @@ func requiresKnownUsers(method string, request any) bool {
 	case needStatus, needChange, needSetUser, needDelUser:
 		isAnsweredLocally := method == v1.Cluster_GetNodeReport_FullMethodName || method == v1.Diagnostics_GetDiagnostic_FullMethodName
 		return method != v1.Cluster_Init_FullMethodName && !isAnsweredLocally
+	case needBackup:
+		return method == v1.BackupLocations_RememberLocation_FullMethodName || method == v1.BackupLocations_FindLocation_FullMethodName
 	case needRestore:
 		return method == v1.Access_ChangeAccess_FullMethodName
 	}

@@ -135,6 +135,9 @@ func (d *draft) apply(c Command) any {
 		return errorOrNil(c.applyTo(d))
 	case NameCertificates:
 		return errorOrNil(c.applyTo(d))
+	case RememberLocation:
+		c.applyTo(d)
+		return nil
 	case UserOrder:
 		return d.applyWithUser(c)
 	case Once:

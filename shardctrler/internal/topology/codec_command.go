@@ -92,8 +92,11 @@ const (
 // tagMissingRights needs feature level 8.
 const tagMissingRights byte = 62
 
-// tagNameCertificates needs feature level 9.
-const tagNameCertificates byte = 70
+// The following tags need feature level 9.
+const (
+	tagNameCertificates byte = 70 + iota
+	tagRememberLocation
+)
 
 // These tags identify the body of an operation.
 const (
@@ -252,6 +255,8 @@ func (c *codec) command(tag byte, v Command) Command {
 			c.fields(&v.Node)
 			codeList(c, &v.Names, c.text)
 		})
+	case tagRememberLocation:
+		return codeFields(v, func(v *RememberLocation) { c.fields(&v.Digest) })
 	case tagDeleteUsers:
 		return codeFields(v, func(v *DeleteUsers) { codeList(c, &v.Names, c.text) })
 	case tagEnforce:

@@ -77,6 +77,7 @@ func everyCommand() []topology.Command {
 		topology.FinishMove{Move: 1 << 40},
 		topology.CancelMove{Move: 1 << 40},
 		topology.ReportMove{Move: 7, State: topology.MoveFailed, Pause: 1500, Bytes: -1},
+		topology.RememberLocation{Digest: 1 << 63},
 		topology.NameCertificates{Node: 300, Names: []string{"n1", ""}},
 		topology.RaiseLevel{Level: 9, Protection: topology.Protection{Nodes: []shardmap.NodeCertificate{{Node: 1, Name: "n1"}},
 			Users: []topology.PutUser{{Name: "ops", Rules: "on", RedactedRules: "on"}}}},

@@ -171,6 +171,7 @@
 //	61 RecordClears clear*; likewise
 //	62 MissingRights users b, enforcement b; from level 8 on
 //	70 NameCertificates node u, name t*; from level 9 on
+//	71 RememberLocation digest u; likewise
 //
 //	registration  random id t, name t, zone t, addr t, gossip t, resp t, http t, version t
 //	protection    (node u, name t)*, (the fields of 23)*
@@ -234,5 +235,6 @@
 //	'b' node       maintenance: id u, until i; from level 7 on
 //	'i' 0          earlier pins: (shard u, group u)*; from level 7 on
 //	'C' 0          certificates: (node u, name t)*, digest of a deleted user u*; from level 9 on
+//	'L' 0          locations: digest of a backup location u*; from level 9 on
 //	'z' 0          zones arrive until i; from level 7 on
 package topology

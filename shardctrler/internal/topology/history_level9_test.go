@@ -23,6 +23,8 @@ func drawLevel9(h *history, c Command) Command {
 		return h.asOrder(PutUser{Name: drawCommonName(h), Rules: "on"})
 	case 3:
 		return h.asOrder(DeleteUsers{Names: []string{drawCommonName(h)}})
+	case 4:
+		return RememberLocation{Digest: uint64(h.intN(8))}
 	}
 	return c
 }

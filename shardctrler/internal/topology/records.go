@@ -51,8 +51,9 @@ const (
 	recordEarlierPins recordKind = 'i'
 	recordZoneArrival recordKind = 'z'
 	recordMaintenance recordKind = 'b'
-	// The following kind needs feature level 9.
+	// The following kinds need feature level 9.
 	recordCertificates recordKind = 'C'
+	recordLocations    recordKind = 'L'
 )
 
 // shardsPerPage keeps a page at about a kilobyte. Each move of a shard rewrites the whole page.
@@ -180,6 +181,9 @@ func (c *codec) record(s *State, k recordKey) bool {
 		codeList(c, &s.certificates.Nodes, c.nodeCertificate)
 		c.fields(&s.certificates.FormerUsers)
 		return len(s.certificates.Nodes)+len(s.certificates.FormerUsers) > 0
+	case recordLocations:
+		c.fields(&s.locations)
+		return len(s.locations) > 0
 	case recordReceipt:
 		return codeElement(c, &s.Receipts, k, c.receipt)
 	case recordFailures:

@@ -85,6 +85,8 @@ type State struct {
 	Access Access
 	// certificates is empty below feature level 9.
 	certificates shardmap.Certificates
+	// locations has the digests of the backup locations, the most recently used last. It is empty below feature level 9.
+	locations []uint64
 	// Receipts holds the receipts of the latest orders, sorted by number, without gaps.
 	Receipts []Receipt
 	// speeds has a record for each node that has ever been slow or distant and is not removed, sorted by node.

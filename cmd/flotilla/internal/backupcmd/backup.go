@@ -64,40 +64,27 @@ func (p *locationFlags) locationOf(name string) (backup.Location, error) {
 	return backup.Location{Name: name, Options: o}, err
 }
 
-// create opens the location for the backups of a cluster. It initializes a new one only if the cluster can be backed up,
-// because that fixes the location's key.
-func (p *locationFlags) create(ctx context.Context, dest string, cluster *admin.Client) (*repository.Repository, error) {
-	o, err := p.options()
-	if err != nil {
-		return nil, err
-	}
-	if repo, err := repository.Open(ctx, dest, o); !errors.Is(err, repository.ErrNoRepository) {
-		return repo, err
-	}
-	nodes, err := cluster.ConnectNodes()
-	if err != nil {
-		return nil, err
-	}
-	defer nodes.Close()
-	m, err := nodes.Map(ctx)
-	if err == nil {
-		err = backup.CheckCanCopy(ctx, nodes, m)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return repository.Create(ctx, dest, o)
-}
-
 // copyFlags holds the flags of commands that copy a cluster.
 type copyFlags struct {
 	rate string
 	keep string
+	// isNewLocation is true if the operator has emptied the location on purpose.
+	isNewLocation bool
 }
 
 func (p *copyFlags) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&p.rate, "rate", "18MiB", "copy at most this many bytes a second; 0 means unlimited. A faster copy slows clients down")
 	c.Flags().StringVar(&p.keep, "keep", "", "afterwards, delete what is not needed to go back to any `TIME` in the past, such as 12h or 30d")
+	c.Flags().BoolVar(&p.isNewLocation, "new-location", false, "use LOCATION although the backups that this cluster has stored there are gone")
+}
+
+// openLocation opens the location to which the cluster is copied.
+func (p *copyFlags) openLocation(ctx context.Context, cluster *admin.Client, flags *locationFlags, dest string) (*repository.Repository, error) {
+	location, err := flags.locationOf(dest)
+	if err != nil {
+		return nil, err
+	}
+	return backupjob.OpenLocation(ctx, cluster, location, p.isNewLocation)
 }
 
 func (p *copyFlags) parse(c *cobra.Command) (rate int64, keep time.Duration, err error) {

@@ -51,7 +51,7 @@ every day too.`,
 			if end {
 				return endArchive(ctx, c.OutOrStdout(), g, args[0])
 			}
-			repo, err := location.create(ctx, args[0], &g.Cluster)
+			repo, err := copying.openLocation(ctx, &g.Cluster, &location, args[0])
 			if err != nil {
 				return err
 			}

@@ -25,6 +25,9 @@ with --key-file.
 Nodes may fail meanwhile, and shards may move. If a group has no majority, the
 command waits for it for two minutes.
 
+The command refuses a LOCATION that had backups of this cluster and has none now,
+such as a share that is not mounted.
+
 With -o json, the standard output has the name of the backup, its time, how many
 keys the nodes counted, and its size.`,
 		Example: `  flotilla backup create /mnt/backups --keep 30d
@@ -35,7 +38,7 @@ keys the nodes counted, and its size.`,
 			if err != nil {
 				return err
 			}
-			job.Repository, err = location.create(c.Context(), args[0], &g.Cluster)
+			job.Repository, err = copying.openLocation(c.Context(), &g.Cluster, &location, args[0])
 			if err != nil {
 				return err
 			}
