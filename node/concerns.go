@@ -9,6 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/node/internal/findings"
 	"github.com/flotilla-kv/flotilla/node/internal/neighbours"
 	"github.com/flotilla-kv/flotilla/node/internal/vitals"
+	"github.com/flotilla-kv/flotilla/shardkv"
 )
 
 // concerns lists what this node knows to be wrong with itself. Each source returns lines without a final period.
@@ -32,6 +33,7 @@ func (n *Node) concerns() []*flotillav1.Concern {
 		concern.Other.Warnings(n.gossip.SplitWarnings(n.view.Self(), n.transport.Alive)...),
 		concern.Other.Warnings(n.security.Warnings()...),
 		concern.Other.Warnings(n.newerUsers.Warnings()...),
+		concern.ShardQuarantined.Problems(shardkv.Migration{Server: n.kv}.QuarantinedShards()...),
 		concern.MoveHeld.Warnings(n.kv.HeldMoves()...),
 		concern.CompactionsBehind.Warnings(vitals.CompactionWarnings(n.stores.states.Stats, n.stores.states.WriteRate())...),
 	)

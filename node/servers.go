@@ -34,6 +34,7 @@ import (
 	"github.com/flotilla-kv/flotilla/node/internal/security"
 	"github.com/flotilla-kv/flotilla/resp"
 	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardkv"
 )
 
 // servers are the node's servers: gRPC for nodes and clients, RESP, HTTP and etcd.
@@ -92,7 +93,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	s.usage = n.newUsage()
 	flotillav1.RegisterUsageServer(s.grpc, s.usage)
 	flotillav1.RegisterAccessServer(s.grpc, s.guard)
-	flotillav1.RegisterMigrationServer(s.grpc, n.kv)
+	flotillav1.RegisterMigrationServer(s.grpc, shardkv.Migration{Server: n.kv})
 	flotillav1.RegisterClosuresServer(s.grpc, n.closures)
 	flotillav1.RegisterLeadersServer(s.grpc, n.announcer)
 	n.kv.RegisterBackup(s.grpc, n.backupSource)

@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
@@ -182,6 +183,9 @@ func (s *Server) notLeader(id raft.GroupID, member raft.Member) *flotillav1.Resp
 // the client retries until this replica has transferred its leadership or is repaired. The
 // store logs the damage itself.
 func (g *group) readFailed(shard shardmap.ShardID, err error) *flotillav1.Response {
+	if quarantine, found := errors.AsType[machine.QuarantineError](err); found {
+		return requests.EncodeAnswer(machine.RefuseQuarantined(quarantine.Shard), 0)
+	}
 	if statestore.IsDamage(err) || errors.Is(err, multiraft.ErrDamaged) {
 		return damaged(g.server, g.id, "shard %d cannot be read on node %d", shard, g.server.options.Self())
 	}

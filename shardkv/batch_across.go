@@ -6,6 +6,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
@@ -89,6 +90,9 @@ func clientErrorResponse(err error) *flotillav1.Response {
 	case isPermanent(err):
 		r.Code = flotillav1.Code_INVALID
 		r.NoSpace = c.NoSpace()
+		if refusals.Of(err) == refusals.Damaged {
+			r.Refusal = refusals.Detail(refusals.Damaged)
+		}
 	case c.Code() != flotillav1.Code_UNKNOWN && c.Code() != flotillav1.Code_INTERNAL:
 		r.Code = flotillav1.Code_BUSY
 	}

@@ -61,6 +61,10 @@ func (x *batchKeys) Read(name []byte) (stored keyspace.Stored, origin batches.Re
 			return keyspace.Stored{}, batches.KeyNeedsFetch, nil
 		}
 	}
+	if shardState.quarantined {
+		// The commit would be refused too, but a program that fails has none, and its error may show the value.
+		return keyspace.Stored{}, batches.KeyQuarantined, nil
+	}
 	if !x.batch.lock(name) {
 		return keyspace.Stored{}, batches.KeyBusy, nil
 	}

@@ -46,7 +46,7 @@ func (s *Server) PullDirectly(q *flotillav1.PullRequest, done func(*flotillav1.P
 	s.pull(q, func(f func()) { f() }, done)
 }
 
-// pullRequest is a request that is being served. It comes from the target of a move, or asks for a ballot.
+// pullRequest is a request that is being served. It comes from the target of a move, asks for a ballot, or ends a quarantine.
 type pullRequest struct {
 	*flotillav1.PullRequest
 	server *Server
@@ -84,6 +84,8 @@ func (s *Server) pull(q *flotillav1.PullRequest, runSlow func(func()), done func
 		p.castBallot()
 	case flotillav1.PullRequest_WANT_ECHO:
 		respondOK()
+	case flotillav1.PullRequest_WANT_RELEASE:
+		p.whenCurrent(p.release)
 	case flotillav1.PullRequest_WANT_BACKLOG:
 		p.serveBacklog()
 	case flotillav1.PullRequest_WANT_SCAN, flotillav1.PullRequest_WANT_TOUCHED, flotillav1.PullRequest_WANT_HAND_OFF:

@@ -133,6 +133,13 @@ groups:
         annotations:
           summary: '{{ $value }} group(s) of {{ $labels.job }} have damage that the cluster cannot repair.'
           runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/damage.md#no-repair-is-possible
+      - alert: FlotillaShardQuarantined
+        expr: max by (job) (flotilla_concerns{kind="ShardQuarantined"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'A moved shard of {{ $labels.job }} differs from its old copies. Requests for its keys fail.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/damage.md#a-shard-is-in-quarantine
       - alert: FlotillaVerificationOverdue
         expr: max by (job) (flotilla_verification_overdue) > 0
         for: 15m

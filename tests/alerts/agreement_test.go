@@ -168,6 +168,7 @@ var reportedKinds = map[concern.Kind]string{
 	concern.DamageNotRepaired: "replicas_damaged", concern.FileDamaged: "files_damaged", concern.ReplicasDiffered: "replicas_differed",
 	concern.VerificationOverdue: "verification_overdue", concern.NodeSlow: "node_slow",
 	concern.ShardsLost: "", concern.DiskFull: "", concern.MoveFailed: "", concern.CannotPlace: "", concern.CompactionsBehind: "",
+	concern.ShardQuarantined: "",
 }
 
 // agreement collects scenarios, each as a separate Prometheus job, and the alerts that must fire for their concerns.

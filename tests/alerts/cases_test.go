@@ -59,9 +59,11 @@ var cases = []struct {
 		`flotilla_replicas_differed{job="a",instance="n3"} 1x500`,
 		`flotilla_groups_beyond_repair{job="a",instance="n1"} 1x500`,
 		`flotilla_verification_overdue{job="a",instance="n1"} 1x500`,
+		`flotilla_concerns{job="a",instance="n1",kind="ShardQuarantined"} 1x500`,
 	}, evalTime: "35m", want: []alert{
 		{"FlotillaReplicasDiffered", "job: a, instance: n3", "n3 has found replicas that differed. The cause is bad memory or a bug."},
 		{"FlotillaBeyondRepair", "job: a", "1 group(s) of a have damage that the cluster cannot repair."},
+		{"FlotillaShardQuarantined", "job: a", "A moved shard of a differs from its old copies. Requests for its keys fail."},
 		{"FlotillaVerificationOverdue", "job: a", "Some data of a has not been checked for damage for three periods of verify-every."},
 		{"FlotillaFileDamaged", "job: a, instance: n3", "n3 has a damaged file that it cannot repair."},
 		{"FlotillaDamageFound", "job: a, instance: n1", "The disk of n1 has returned damaged data."},

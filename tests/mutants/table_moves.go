@@ -75,7 +75,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "entry-of-a-move-cannot-be-decoded",
 			breaks:  "every proposed entry can be decoded; otherwise all replicas would stop permanently",
-			changes: in("shardkv/internal/machine/command_decode.go", "MoveKind(kind) >= moveKindsEnd", "MoveKind(kind) > MoveDiffers"),
+			changes: in("shardkv/internal/machine/move_entry.go", "k <= MoveSettle", "k <= MoveDiffers"),
 			killers: by(machine, "TestEveryEntryOfAMoveIsUnderstood"),
 		},
 		{

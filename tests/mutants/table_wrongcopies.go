@@ -12,6 +12,18 @@ func wrongCopyMutants() []*mutant {
 			killers: by("./tests/virtual", "TestAMoveFromAWrongLeaderBringsTheRightValue"),
 		},
 		{
+			name:    "differing-shard-served",
+			breaks:  "a moved shard that differs from its old copies is not served",
+			changes: in("shardkv/internal/machine/move_import.go", "setQuarantined(m, sh, true)", "setQuarantined(m, sh, false)"),
+			killers: by("./tests/virtual", "TestAShardThatDiffersIsRefused"),
+		},
+		{
+			name:    "quarantine-begun-again",
+			breaks:  "a repeated entry does not undo an operator's decision",
+			changes: in("shardkv/internal/machine/move_import.go", "protocol.Level9 && !sh.importState.Unequal", "protocol.Level9"),
+			killers: by("./shardkv/internal/machine", "TestAQuarantineEndsForGood"),
+		},
+		{
 			name:    "copy-from-disputed-replica",
 			breaks:  "no replica counts as confirmed while the replicas disagree",
 			changes: in(compare, "return errReplicasDiffer", "return nil"),

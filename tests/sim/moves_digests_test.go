@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv"
 )
 
 // The tests in this file cover moves that are verified by digests, which begin at feature level 6 or later.
@@ -230,6 +231,38 @@ type wrongMove struct {
 	how wrongness
 	// isOverwritten is true if a client writes the wrong key as soon as it can.
 	isOverwritten bool
+	// isServedAgain is true once a read has succeeded after a quarantine.
+	isServedAgain bool
+}
+
+// expectRead reads a key of the shard until its group answers. Then it checks the answer, and calls done.
+func (m *wrongMove) expectRead(isRefused bool, done func()) {
+	get := &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte(probeKey)}}}
+	m.w.anyUp().request(&flotillav1.Request{Ops: []*flotillav1.Op{get}}, func(_ *flotillav1.Response, err error) {
+		failure, _ := errors.AsType[noAnswerError](err)
+		switch isQuarantined := strings.Contains(failure.message, "quarantine"); {
+		case err != nil && !isQuarantined:
+			m.expectRead(isRefused, done)
+		case isQuarantined != isRefused:
+			m.w.fail("Good Copies", "a read got the error %v, want a refusal: %t", err, isRefused)
+		default:
+			done()
+		}
+	})
+}
+
+// release gives the order that ends the shard's quarantine. The run ends when the shard is served again.
+func (m *wrongMove) release() {
+	order := &flotillav1.PullRequest{
+		ClusterId: clusterID, Group: uint64(m.targetGroup), Shard: uint64(m.shard), Want: flotillav1.PullRequest_WANT_RELEASE,
+	}
+	m.w.anyUp().pull(order, func(r *flotillav1.PullResponse) {
+		if r == nil || r.GetCode() != flotillav1.Code_OK {
+			m.release()
+			return
+		}
+		m.expectRead(false /* isRefused */, func() { m.isServedAgain, m.w.done = true, true })
+	})
 }
 
 // key returns the key whose record is wrong.
@@ -415,7 +448,8 @@ func TestAWrongLeaderOfTheTargetIsOutvoted(t *testing.T) {
 }
 
 // TestTheLastGoodCopiesAreKept makes all replicas of the target wrong in the same way. The move must wait for an operator,
-// and the log must name the key unless a client has overwritten it.
+// and the log must name the key unless a client has overwritten it. The shard must be refused until the operator's order,
+// also by the next leader.
 func TestTheLastGoodCopiesAreKept(t *testing.T) {
 	eachWrongMove(t, "all", func(m *wrongMove) {
 		w := m.w
@@ -432,10 +466,17 @@ func TestTheLastGoodCopiesAreKept(t *testing.T) {
 		if m.isOverwritten {
 			want = "differs="
 		}
+		isFound := false
 		m.watch = func() {
 			m.tamperWithTarget(func(replica) bool { return true })
-			if n := w.leader(m.targetGroup); m.reachedStep == stepServed && n != nil {
-				w.done = strings.Contains(fmt.Sprint(n.kv.HeldMoves()), "has received other data")
+			n := w.leader(m.targetGroup)
+			if m.reachedStep == stepServed && n != nil && !isFound && len(shardkv.Migration{Server: n.kv}.QuarantinedShards()) > 0 {
+				isFound = true
+				w.after(2*time.Second, func() {
+					n.crash()
+					n.restartIfDown()
+					m.expectRead(true /* isRefused */, m.release)
+				})
 			}
 		}
 		w.onMoveEntry = func(_ *node, _ raft.GroupID, kind moveEntry) {
@@ -444,6 +485,9 @@ func TestTheLastGoodCopiesAreKept(t *testing.T) {
 			}
 		}
 		m.finish()
+		if !m.isServedAgain {
+			m.Error("the shard was not put in quarantine, or was not served again")
+		}
 		if n := len(logs); n == 0 || !strings.Contains(logs[n-1], want) {
 			m.Errorf("the log has %q, want %q in its last line", logs, want)
 		}

@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"errors"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -23,7 +22,7 @@ func (n *node) newInternalClient() *client {
 	c.deliver = func(d routing.Delivery) {
 		done := d.Call.Owner.(func(*flotillav1.Response, error))
 		if d.Failure != nil {
-			done(nil, errNoAnswer)
+			done(nil, noAnswerError{d.Failure.Message})
 			return
 		}
 		done(d.Response, nil)
@@ -32,7 +31,10 @@ func (n *node) newInternalClient() *client {
 	return c
 }
 
-var errNoAnswer = errors.New("no answer")
+// noAnswerError is the failure of an internal client's call. Only scenarios look at the message of its last attempt.
+type noAnswerError struct{ message string }
+
+func (noAnswerError) Error() string { return "no answer" }
 
 // request sends a request through the node's internal client.
 func (n *node) request(q *flotillav1.Request, done func(*flotillav1.Response, error)) {

@@ -43,6 +43,9 @@ const (
 	PullRequest_WANT_BALLOT PullRequest_Want = 7
 	// WANT_ECHO asks the source's leader for an empty response, to measure the round trip. It needs feature level 7.
 	PullRequest_WANT_ECHO PullRequest_Want = 8
+	// WANT_RELEASE passes ServeShard on to the leader of the group that has the shard. It uses only cluster_id, group
+	// and shard.
+	PullRequest_WANT_RELEASE PullRequest_Want = 9
 )
 
 // Enum value maps for PullRequest_Want.
@@ -57,6 +60,7 @@ var (
 		6: "WANT_BACKLOG",
 		7: "WANT_BALLOT",
 		8: "WANT_ECHO",
+		9: "WANT_RELEASE",
 	}
 	PullRequest_Want_value = map[string]int32{
 		"WANT_SCAN":      0,
@@ -68,6 +72,7 @@ var (
 		"WANT_BACKLOG":   6,
 		"WANT_BALLOT":    7,
 		"WANT_ECHO":      8,
+		"WANT_RELEASE":   9,
 	}
 )
 
@@ -95,7 +100,7 @@ func (x PullRequest_Want) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use PullRequest_Want.Descriptor instead.
 func (PullRequest_Want) EnumDescriptor() ([]byte, []int) {
-	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{0, 0}
+	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{2, 0}
 }
 
 // Agreement explains a BUSY that concerns the comparison of the source's replicas.
@@ -151,7 +156,7 @@ func (x PullResponse_Agreement) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use PullResponse_Agreement.Descriptor instead.
 func (PullResponse_Agreement) EnumDescriptor() ([]byte, []int) {
-	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{1, 0}
+	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{3, 0}
 }
 
 type Ballot_Kind int32
@@ -207,7 +212,87 @@ func (x Ballot_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Ballot_Kind.Descriptor instead.
 func (Ballot_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{2, 0}
+	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{4, 0}
+}
+
+type ServeShardRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Shard         uint64                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServeShardRequest) Reset() {
+	*x = ServeShardRequest{}
+	mi := &file_flotilla_v1_migration_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServeShardRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServeShardRequest) ProtoMessage() {}
+
+func (x *ServeShardRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_migration_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServeShardRequest.ProtoReflect.Descriptor instead.
+func (*ServeShardRequest) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *ServeShardRequest) GetShard() uint64 {
+	if x != nil {
+		return x.Shard
+	}
+	return 0
+}
+
+type ServeShardResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServeShardResponse) Reset() {
+	*x = ServeShardResponse{}
+	mi := &file_flotilla_v1_migration_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServeShardResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServeShardResponse) ProtoMessage() {}
+
+func (x *ServeShardResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_migration_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServeShardResponse.ProtoReflect.Descriptor instead.
+func (*ServeShardResponse) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{1}
 }
 
 type PullRequest struct {
@@ -248,7 +333,7 @@ type PullRequest struct {
 
 func (x *PullRequest) Reset() {
 	*x = PullRequest{}
-	mi := &file_flotilla_v1_migration_proto_msgTypes[0]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -260,7 +345,7 @@ func (x *PullRequest) String() string {
 func (*PullRequest) ProtoMessage() {}
 
 func (x *PullRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_migration_proto_msgTypes[0]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -273,7 +358,7 @@ func (x *PullRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullRequest.ProtoReflect.Descriptor instead.
 func (*PullRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{0}
+	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *PullRequest) GetClusterId() string {
@@ -453,7 +538,7 @@ type PullResponse struct {
 
 func (x *PullResponse) Reset() {
 	*x = PullResponse{}
-	mi := &file_flotilla_v1_migration_proto_msgTypes[1]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -465,7 +550,7 @@ func (x *PullResponse) String() string {
 func (*PullResponse) ProtoMessage() {}
 
 func (x *PullResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_migration_proto_msgTypes[1]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -478,7 +563,7 @@ func (x *PullResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullResponse.ProtoReflect.Descriptor instead.
 func (*PullResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{1}
+	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *PullResponse) GetCode() Code {
@@ -656,7 +741,7 @@ type Ballot struct {
 
 func (x *Ballot) Reset() {
 	*x = Ballot{}
-	mi := &file_flotilla_v1_migration_proto_msgTypes[2]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -668,7 +753,7 @@ func (x *Ballot) String() string {
 func (*Ballot) ProtoMessage() {}
 
 func (x *Ballot) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_migration_proto_msgTypes[2]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -681,7 +766,7 @@ func (x *Ballot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ballot.ProtoReflect.Descriptor instead.
 func (*Ballot) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{2}
+	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Ballot) GetKind() Ballot_Kind {
@@ -733,7 +818,7 @@ type HandedOff struct {
 
 func (x *HandedOff) Reset() {
 	*x = HandedOff{}
-	mi := &file_flotilla_v1_migration_proto_msgTypes[3]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -745,7 +830,7 @@ func (x *HandedOff) String() string {
 func (*HandedOff) ProtoMessage() {}
 
 func (x *HandedOff) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_migration_proto_msgTypes[3]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -758,7 +843,7 @@ func (x *HandedOff) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandedOff.ProtoReflect.Descriptor instead.
 func (*HandedOff) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{3}
+	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *HandedOff) GetIndex() uint64 {
@@ -829,7 +914,7 @@ type TxnDecision struct {
 
 func (x *TxnDecision) Reset() {
 	*x = TxnDecision{}
-	mi := &file_flotilla_v1_migration_proto_msgTypes[4]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -841,7 +926,7 @@ func (x *TxnDecision) String() string {
 func (*TxnDecision) ProtoMessage() {}
 
 func (x *TxnDecision) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_migration_proto_msgTypes[4]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -854,7 +939,7 @@ func (x *TxnDecision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnDecision.ProtoReflect.Descriptor instead.
 func (*TxnDecision) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{4}
+	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *TxnDecision) GetHome() *TxnNumber {
@@ -890,7 +975,7 @@ type CopyDigest struct {
 
 func (x *CopyDigest) Reset() {
 	*x = CopyDigest{}
-	mi := &file_flotilla_v1_migration_proto_msgTypes[5]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -902,7 +987,7 @@ func (x *CopyDigest) String() string {
 func (*CopyDigest) ProtoMessage() {}
 
 func (x *CopyDigest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_migration_proto_msgTypes[5]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -915,7 +1000,7 @@ func (x *CopyDigest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyDigest.ProtoReflect.Descriptor instead.
 func (*CopyDigest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{5}
+	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *CopyDigest) GetHigh() uint64 {
@@ -959,7 +1044,7 @@ type MoveItem struct {
 
 func (x *MoveItem) Reset() {
 	*x = MoveItem{}
-	mi := &file_flotilla_v1_migration_proto_msgTypes[6]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -971,7 +1056,7 @@ func (x *MoveItem) String() string {
 func (*MoveItem) ProtoMessage() {}
 
 func (x *MoveItem) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_migration_proto_msgTypes[6]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -984,7 +1069,7 @@ func (x *MoveItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveItem.ProtoReflect.Descriptor instead.
 func (*MoveItem) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{6}
+	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *MoveItem) GetKind() uint32 {
@@ -1019,7 +1104,10 @@ var File_flotilla_v1_migration_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\n" +
-	"\x1bflotilla/v1/migration.proto\x12\vflotilla.v1\x1a\x14flotilla/v1/kv.proto\"\xb1\x05\n" +
+	"\x1bflotilla/v1/migration.proto\x12\vflotilla.v1\x1a\x14flotilla/v1/kv.proto\")\n" +
+	"\x11ServeShardRequest\x12\x14\n" +
+	"\x05shard\x18\x01 \x01(\x04R\x05shard\"\x14\n" +
+	"\x12ServeShardResponse\"\xc3\x05\n" +
 	"\vPullRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -1042,7 +1130,7 @@ const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\x05index\x18\x0f \x01(\x04R\x05index\x12\x16\n" +
 	"\x06urgent\x18\x10 \x01(\bR\x06urgent\x12!\n" +
 	"\fcredit_bytes\x18\x11 \x01(\rR\vcreditBytes\x12\x14\n" +
-	"\x05ahead\x18\x12 \x01(\bR\x05ahead\"\xa2\x01\n" +
+	"\x05ahead\x18\x12 \x01(\bR\x05ahead\"\xb4\x01\n" +
 	"\x04Want\x12\r\n" +
 	"\tWANT_SCAN\x10\x00\x12\x10\n" +
 	"\fWANT_TOUCHED\x10\x01\x12\x11\n" +
@@ -1052,7 +1140,8 @@ const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\vWANT_DELETE\x10\x05\x12\x10\n" +
 	"\fWANT_BACKLOG\x10\x06\x12\x0f\n" +
 	"\vWANT_BALLOT\x10\a\x12\r\n" +
-	"\tWANT_ECHO\x10\b\"\xd6\x06\n" +
+	"\tWANT_ECHO\x10\b\x12\x10\n" +
+	"\fWANT_RELEASE\x10\t\"\xd6\x06\n" +
 	"\fPullResponse\x12%\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x11.flotilla.v1.CodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1f\n" +
@@ -1119,9 +1208,11 @@ const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\x04kind\x18\x01 \x01(\rR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x14\n" +
 	"\x05there\x18\x03 \x01(\bR\x05there\x12\x16\n" +
-	"\x06stored\x18\x04 \x01(\fR\x06stored2H\n" +
+	"\x06stored\x18\x04 \x01(\fR\x06stored2\x97\x01\n" +
 	"\tMigration\x12;\n" +
-	"\x04Pull\x12\x18.flotilla.v1.PullRequest\x1a\x19.flotilla.v1.PullResponseB<Z:github.com/flotilla-kv/flotilla/api/flotilla/v1;flotillav1b\x06proto3"
+	"\x04Pull\x12\x18.flotilla.v1.PullRequest\x1a\x19.flotilla.v1.PullResponse\x12M\n" +
+	"\n" +
+	"ServeShard\x12\x1e.flotilla.v1.ServeShardRequest\x1a\x1f.flotilla.v1.ServeShardResponseB<Z:github.com/flotilla-kv/flotilla/api/flotilla/v1;flotillav1b\x06proto3"
 
 var (
 	file_flotilla_v1_migration_proto_rawDescOnce sync.Once
@@ -1136,44 +1227,48 @@ func file_flotilla_v1_migration_proto_rawDescGZIP() []byte {
 }
 
 var file_flotilla_v1_migration_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_flotilla_v1_migration_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_flotilla_v1_migration_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_flotilla_v1_migration_proto_goTypes = []any{
 	(PullRequest_Want)(0),       // 0: flotilla.v1.PullRequest.Want
 	(PullResponse_Agreement)(0), // 1: flotilla.v1.PullResponse.Agreement
 	(Ballot_Kind)(0),            // 2: flotilla.v1.Ballot.Kind
-	(*PullRequest)(nil),         // 3: flotilla.v1.PullRequest
-	(*PullResponse)(nil),        // 4: flotilla.v1.PullResponse
-	(*Ballot)(nil),              // 5: flotilla.v1.Ballot
-	(*HandedOff)(nil),           // 6: flotilla.v1.HandedOff
-	(*TxnDecision)(nil),         // 7: flotilla.v1.TxnDecision
-	(*CopyDigest)(nil),          // 8: flotilla.v1.CopyDigest
-	(*MoveItem)(nil),            // 9: flotilla.v1.MoveItem
-	(Code)(0),                   // 10: flotilla.v1.Code
-	(*TxnNumber)(nil),           // 11: flotilla.v1.TxnNumber
-	(Txn_Verdict)(0),            // 12: flotilla.v1.Txn.Verdict
+	(*ServeShardRequest)(nil),   // 3: flotilla.v1.ServeShardRequest
+	(*ServeShardResponse)(nil),  // 4: flotilla.v1.ServeShardResponse
+	(*PullRequest)(nil),         // 5: flotilla.v1.PullRequest
+	(*PullResponse)(nil),        // 6: flotilla.v1.PullResponse
+	(*Ballot)(nil),              // 7: flotilla.v1.Ballot
+	(*HandedOff)(nil),           // 8: flotilla.v1.HandedOff
+	(*TxnDecision)(nil),         // 9: flotilla.v1.TxnDecision
+	(*CopyDigest)(nil),          // 10: flotilla.v1.CopyDigest
+	(*MoveItem)(nil),            // 11: flotilla.v1.MoveItem
+	(Code)(0),                   // 12: flotilla.v1.Code
+	(*TxnNumber)(nil),           // 13: flotilla.v1.TxnNumber
+	(Txn_Verdict)(0),            // 14: flotilla.v1.Txn.Verdict
 }
 var file_flotilla_v1_migration_proto_depIdxs = []int32{
 	0,  // 0: flotilla.v1.PullRequest.want:type_name -> flotilla.v1.PullRequest.Want
-	6,  // 1: flotilla.v1.PullRequest.served:type_name -> flotilla.v1.HandedOff
-	10, // 2: flotilla.v1.PullResponse.code:type_name -> flotilla.v1.Code
-	9,  // 3: flotilla.v1.PullResponse.items:type_name -> flotilla.v1.MoveItem
-	6,  // 4: flotilla.v1.PullResponse.handed:type_name -> flotilla.v1.HandedOff
+	8,  // 1: flotilla.v1.PullRequest.served:type_name -> flotilla.v1.HandedOff
+	12, // 2: flotilla.v1.PullResponse.code:type_name -> flotilla.v1.Code
+	11, // 3: flotilla.v1.PullResponse.items:type_name -> flotilla.v1.MoveItem
+	8,  // 4: flotilla.v1.PullResponse.handed:type_name -> flotilla.v1.HandedOff
 	1,  // 5: flotilla.v1.PullResponse.agreement:type_name -> flotilla.v1.PullResponse.Agreement
-	5,  // 6: flotilla.v1.PullResponse.ballot:type_name -> flotilla.v1.Ballot
-	4,  // 7: flotilla.v1.PullResponse.further:type_name -> flotilla.v1.PullResponse
+	7,  // 6: flotilla.v1.PullResponse.ballot:type_name -> flotilla.v1.Ballot
+	6,  // 7: flotilla.v1.PullResponse.further:type_name -> flotilla.v1.PullResponse
 	2,  // 8: flotilla.v1.Ballot.kind:type_name -> flotilla.v1.Ballot.Kind
-	8,  // 9: flotilla.v1.Ballot.keys:type_name -> flotilla.v1.CopyDigest
-	8,  // 10: flotilla.v1.Ballot.answers:type_name -> flotilla.v1.CopyDigest
-	8,  // 11: flotilla.v1.HandedOff.keys:type_name -> flotilla.v1.CopyDigest
-	8,  // 12: flotilla.v1.HandedOff.answers:type_name -> flotilla.v1.CopyDigest
-	7,  // 13: flotilla.v1.HandedOff.decisions:type_name -> flotilla.v1.TxnDecision
-	11, // 14: flotilla.v1.TxnDecision.home:type_name -> flotilla.v1.TxnNumber
-	12, // 15: flotilla.v1.TxnDecision.verdict:type_name -> flotilla.v1.Txn.Verdict
-	11, // 16: flotilla.v1.TxnDecision.participants:type_name -> flotilla.v1.TxnNumber
-	3,  // 17: flotilla.v1.Migration.Pull:input_type -> flotilla.v1.PullRequest
-	4,  // 18: flotilla.v1.Migration.Pull:output_type -> flotilla.v1.PullResponse
-	18, // [18:19] is the sub-list for method output_type
-	17, // [17:18] is the sub-list for method input_type
+	10, // 9: flotilla.v1.Ballot.keys:type_name -> flotilla.v1.CopyDigest
+	10, // 10: flotilla.v1.Ballot.answers:type_name -> flotilla.v1.CopyDigest
+	10, // 11: flotilla.v1.HandedOff.keys:type_name -> flotilla.v1.CopyDigest
+	10, // 12: flotilla.v1.HandedOff.answers:type_name -> flotilla.v1.CopyDigest
+	9,  // 13: flotilla.v1.HandedOff.decisions:type_name -> flotilla.v1.TxnDecision
+	13, // 14: flotilla.v1.TxnDecision.home:type_name -> flotilla.v1.TxnNumber
+	14, // 15: flotilla.v1.TxnDecision.verdict:type_name -> flotilla.v1.Txn.Verdict
+	13, // 16: flotilla.v1.TxnDecision.participants:type_name -> flotilla.v1.TxnNumber
+	5,  // 17: flotilla.v1.Migration.Pull:input_type -> flotilla.v1.PullRequest
+	3,  // 18: flotilla.v1.Migration.ServeShard:input_type -> flotilla.v1.ServeShardRequest
+	6,  // 19: flotilla.v1.Migration.Pull:output_type -> flotilla.v1.PullResponse
+	4,  // 20: flotilla.v1.Migration.ServeShard:output_type -> flotilla.v1.ServeShardResponse
+	19, // [19:21] is the sub-list for method output_type
+	17, // [17:19] is the sub-list for method input_type
 	17, // [17:17] is the sub-list for extension type_name
 	17, // [17:17] is the sub-list for extension extendee
 	0,  // [0:17] is the sub-list for field type_name
@@ -1191,7 +1286,7 @@ func file_flotilla_v1_migration_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_migration_proto_rawDesc), len(file_flotilla_v1_migration_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   7,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,7 +19,8 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Migration_Pull_FullMethodName = "/flotilla.v1.Migration/Pull"
+	Migration_Pull_FullMethodName       = "/flotilla.v1.Migration/Pull"
+	Migration_ServeShard_FullMethodName = "/flotilla.v1.Migration/ServeShard"
 )
 
 // MigrationClient is the client API for Migration service.
@@ -31,6 +32,9 @@ type MigrationClient interface {
 	// Pull responds only from applied state. If a request needs a log entry, the response waits until that is applied.
 	// A repeated request returns the same data or more.
 	Pull(ctx context.Context, in *PullRequest, opts ...grpc.CallOption) (*PullResponse, error)
+	// ServeShard ends the quarantine of a moved shard that differs from its old copies, and keeps those. Operators call
+	// it at any node. It does not need the config group, and may be repeated.
+	ServeShard(ctx context.Context, in *ServeShardRequest, opts ...grpc.CallOption) (*ServeShardResponse, error)
 }
 
 type migrationClient struct {
@@ -51,6 +55,16 @@ func (c *migrationClient) Pull(ctx context.Context, in *PullRequest, opts ...grp
 	return out, nil
 }
 
+func (c *migrationClient) ServeShard(ctx context.Context, in *ServeShardRequest, opts ...grpc.CallOption) (*ServeShardResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ServeShardResponse)
+	err := c.cc.Invoke(ctx, Migration_ServeShard_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // MigrationServer is the server API for Migration service.
 // All implementations must embed UnimplementedMigrationServer
 // for forward compatibility.
@@ -60,6 +74,9 @@ type MigrationServer interface {
 	// Pull responds only from applied state. If a request needs a log entry, the response waits until that is applied.
 	// A repeated request returns the same data or more.
 	Pull(context.Context, *PullRequest) (*PullResponse, error)
+	// ServeShard ends the quarantine of a moved shard that differs from its old copies, and keeps those. Operators call
+	// it at any node. It does not need the config group, and may be repeated.
+	ServeShard(context.Context, *ServeShardRequest) (*ServeShardResponse, error)
 	mustEmbedUnimplementedMigrationServer()
 }
 
@@ -72,6 +89,9 @@ type UnimplementedMigrationServer struct{}
 
 func (UnimplementedMigrationServer) Pull(context.Context, *PullRequest) (*PullResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Pull not implemented")
+}
+func (UnimplementedMigrationServer) ServeShard(context.Context, *ServeShardRequest) (*ServeShardResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ServeShard not implemented")
 }
 func (UnimplementedMigrationServer) mustEmbedUnimplementedMigrationServer() {}
 func (UnimplementedMigrationServer) testEmbeddedByValue()                   {}
@@ -112,6 +132,24 @@ func _Migration_Pull_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Migration_ServeShard_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ServeShardRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MigrationServer).ServeShard(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Migration_ServeShard_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MigrationServer).ServeShard(ctx, req.(*ServeShardRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Migration_ServiceDesc is the grpc.ServiceDesc for Migration service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -122,6 +160,10 @@ var Migration_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Pull",
 			Handler:    _Migration_Pull_Handler,
+		},
+		{
+			MethodName: "ServeShard",
+			Handler:    _Migration_ServeShard_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

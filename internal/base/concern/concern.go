@@ -48,6 +48,7 @@ const (
 	FileDamaged         Kind = "FileDamaged"
 	ReplicasDiffered    Kind = "ReplicasDiffered"
 	BeyondRepair        Kind = "BeyondRepair"
+	ShardQuarantined    Kind = "ShardQuarantined"
 	VerificationOverdue Kind = "VerificationOverdue"
 
 	MoveHeld    Kind = "MoveHeld"
@@ -71,7 +72,7 @@ func Kinds() []Kind {
 		CannotRestart, CertificateExpires, ClockWrong, NodeSlow, Standstill, NodeOnProbation,
 		DiskFull, DiskSpaceLow, WritesRefused, DiskSlow, CompactionsBehind, EtcdNearlyFull,
 		RequestsFail, RequestsSlow, Overloaded, MemoryShort, ConnectionsRefused, TransactionsWait,
-		DamageFound, DamageNotRepaired, FileDamaged, ReplicasDiffered, BeyondRepair, VerificationOverdue,
+		DamageFound, DamageNotRepaired, FileDamaged, ReplicasDiffered, BeyondRepair, ShardQuarantined, VerificationOverdue,
 		MoveHeld, MoveFailed, Stalled, CannotPlace,
 		BackupOld, ArchiveLate, SourceLag,
 	}

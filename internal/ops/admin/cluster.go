@@ -94,6 +94,15 @@ func (c *Client) MoveShard(ctx context.Context, order *flotillav1.MoveShardReque
 	return Call(ctx, c, flotillav1.ClusterClient.MoveShard, order)
 }
 
+// ServeShard ends the quarantine of a shard, if it is in one.
+func (c *Client) ServeShard(ctx context.Context, shard uint64) error {
+	_, err := CallService(ctx, c, c.timeoutPerServer(), flotillav1.NewMigrationClient,
+		func(ctx context.Context, stub flotillav1.MigrationClient) (*flotillav1.ServeShardResponse, error) {
+			return stub.ServeShard(ctx, &flotillav1.ServeShardRequest{Shard: shard})
+		})
+	return err
+}
+
 // Moves returns the current and recent moves, and the number of shards that still wait for a move to start. If brief is
 // true, it omits the details that only the groups know.
 func (c *Client) Moves(ctx context.Context, brief bool) (moves []*flotillav1.Move, planned uint64, err error) {

@@ -67,6 +67,8 @@ const (
 	KeyNeedsFetch ReadOutcome = iota
 	// KeyBusy means that another batch holds the key.
 	KeyBusy
+	// KeyQuarantined means that no program may read the key. An error would fail the batch's other programs too.
+	KeyQuarantined
 	// KeyRead means that the key was read. It may not exist.
 	KeyRead
 )
@@ -120,7 +122,7 @@ const (
 	NeedsAnswers
 	// NeedsRoom means that the program runs again once there is memory for its answer.
 	NeedsRoom
-	// ReadFailed means that the store could not be read. The program fails with Err.
+	// ReadFailed means that a key could not be read. The program fails with Err.
 	ReadFailed
 	// PageMissing means that the program has found a page missing too often. It fails with Refusal.
 	PageMissing
@@ -267,8 +269,8 @@ type source struct {
 	batch   *Batch
 	keys    Keys
 	program *Program
-	// busyKeys is the set of keys that could not be read because another batch holds them.
-	busyKeys map[string]struct{}
+	// blockedKeys has the keys that could not be read although the node has them, with the reason.
+	blockedKeys map[string]ReadOutcome
 	// readLocally is true if any key was not taken from Batch.Fetched.
 	readLocally bool
 }
@@ -280,11 +282,11 @@ func (x *source) Load(name []byte) (keyspace.Stored, bool, error) {
 	}
 	stored, outcome, err := x.keys.Read(name)
 	x.readLocally = true
-	if outcome == KeyBusy {
-		if x.busyKeys == nil {
-			x.busyKeys = make(map[string]struct{})
+	if outcome == KeyBusy || outcome == KeyQuarantined {
+		if x.blockedKeys == nil {
+			x.blockedKeys = make(map[string]ReadOutcome)
 		}
-		x.busyKeys[string(name)] = struct{}{}
+		x.blockedKeys[string(name)] = outcome
 	}
 	return stored, err != nil || outcome == KeyRead, err
 }
@@ -375,8 +377,11 @@ func (x *source) diagnose(p *Program, space *keyspace.Space) UnfinishedProgram {
 	}
 	for _, name := range space.Missing() {
 		p.AddKey(name)
-		if _, isBusy := x.busyKeys[string(name)]; isBusy {
+		switch x.blockedKeys[string(name)] {
+		case KeyBusy:
 			continue
+		case KeyQuarantined:
+			return UnfinishedProgram{Program: p, Reason: ReadFailed, Err: machine.QuarantineError{Shard: x.keys.Shard(name)}}
 		}
 		if x.keys.Shard(name) == p.Shard {
 			return UnfinishedProgram{Program: p, Reason: ShardNotServed}

@@ -24,7 +24,7 @@ type Answer struct {
 	NoSpace bool
 	// ReadOnly is set with CodeInvalid if the cluster takes no writes.
 	ReadOnly bool
-	// Damaged is set with CodeInvalid if a part of a value is lost.
+	// Damaged is set with CodeInvalid if a part of a value is lost, or if the shard is in quarantine.
 	Damaged bool
 	// WrongType is set with CodeInvalid if a Redis command would change the key of a virtual etcd.
 	WrongType bool

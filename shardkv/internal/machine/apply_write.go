@@ -11,6 +11,9 @@ func (m *Machine) applyWrite(b *statestore.Batch, w *Write) (*Answer, error) {
 	if refusal != nil {
 		return refusal, nil
 	}
+	if sh.Quarantined && !sh.sessions.wasAnswered(w.Session) {
+		return RefuseQuarantined(sh.ID), nil
+	}
 	if sh.touchesLockedKey(w.Compares, w.Ops, w.Otherwise) && !sh.sessions.wasAnswered(w.Session) {
 		return refuseLocked(sh), nil
 	}

@@ -98,7 +98,7 @@ func decodeCommand(d decoder, w *Write) (Command, error) {
 	case commandPiece:
 		c = decodePiece(&d)
 	default:
-		if MoveKind(kind) < MoveBeginExport || MoveKind(kind) >= moveKindsEnd {
+		if !MoveKind(kind).isKnown() {
 			return nil, fmt.Errorf("command %w: kind %d", raft.ErrNewerVersion, kind)
 		}
 		c = decodeMove(&d, MoveKind(kind))

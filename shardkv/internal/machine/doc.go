@@ -328,6 +328,8 @@
 // The digests cannot follow a clear of more than 10,000 keys, unless it clears all keys. Below level 7 such a clear is
 // answered BUSY. From level 7 on it ends the export, or waits until an imported copy is verified; see move_clear.go.
 //
+// If the stored copy differs, both copies are kept. From level 9 on, clients are then refused; see quarantine.go.
+//
 // If a group, or the config group, was recovered from an earlier state, the group's shards may
 // disagree with the shard table. Settle entries make them agree; see settle.go. From level 8 on, the shards of a
 // recovered group also skip the versions that the lost writes may have had; see versions.go.
@@ -384,7 +386,7 @@
 //	end      sessions that are over at v (from level 2 on)
 //	move     shard uv | migration uv | generation uv | attempt uv | other group uv, followed by
 //	         5 beginExport, 6 handOff, 7 cancelExport, 8 takeBack, 9 deleteCopy,
-//	         10 beginImport, 14 refuse, 15 dropImport, 17 cancelImport, 18 done, 19 differs: nothing
+//	         10 beginImport, 14 refuse, 15 dropImport, 17 cancelImport, 18 done, 19 differs, 46 release (level 9): nothing
 //	         16 verified: pause v | 20 compared: to bytes
 //	         21 settle: may recreate the shard empty 1
 //	         11 chunk, 12 changes: from bytes | to bytes | changes begin at bytes
@@ -446,7 +448,8 @@
 //	                                                  | time of handOff v (0 from level 2 on) | not verified 1 | pause v | copied uv | ended v
 //	                                                  | 1 if the shard has had a collection with pages, or a receipt; may be left out if 0
 //	                                                  | from level 6 on: 1 if its last move is verified by digests; may be left out if 0
-//	                                                  | from level 7 on: moves in a row that clears have ended uv; left out if 0
+//	                                                  | from level 7 on: moves in a row that clears have ended uv, time of the last v; may be left out if 0
+//	                                                  | from level 9 on: 1 if it is in quarantine; left out if 0
 //	'i' shard 4                                       an import until it is verified: generation uv | attempt uv
 //	                                                  | scan bytes | position bytes | flags 1 (1 scanned, 2 unequal, 4 cleared, 8 refused,
 //	                                                  | 16 to be cancelled, 32 verified, 64 lacks its digest) | writes at HandOff uv | compared bytes | digest

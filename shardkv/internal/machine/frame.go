@@ -197,7 +197,8 @@ func (m *Machine) applyFrameCommand(b *statestore.Batch, c frame.Command, memory
 
 // mayWrite reports whether a write can be applied to a shard now. sh is nil if the group does not know the shard.
 func (m *Machine) mayWrite(sh *Shard, compares []Compare, ops []Op) bool {
-	return sh != nil && sh.State.Serves() && !sh.touchesLockedKey(compares, ops, nil) && !(m.isTimeAhead() && m.wouldExpireEarly(ops))
+	isOpen := sh != nil && sh.State.Serves() && !sh.Quarantined
+	return isOpen && !sh.touchesLockedKey(compares, ops, nil) && !(m.isTimeAhead() && m.wouldExpireEarly(ops))
 }
 
 // returnsLargeValue reports whether the result of an operation may have a value that is too large for a frame.

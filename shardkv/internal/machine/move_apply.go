@@ -29,7 +29,7 @@ func (m *Machine) applyMove(b *statestore.Batch, c *MoveEntry) (*Answer, error) 
 		return m.deleteHandedOff(b, c, sh), nil
 	case MoveBeginImport:
 		return m.beginImport(b, c, sh), nil
-	case MoveVerified, MoveDiffers, MoveDone, MoveCompared:
+	case MoveVerified, MoveDiffers, MoveDone, MoveCompared, MoveRelease:
 		return m.applyVerification(b, c, sh), m.compactAfterMove(b, sh)
 	case MoveSettle:
 		return m.settleShard(b, c, sh)

@@ -38,10 +38,14 @@ const (
 	MoveCompared MoveKind = 20
 	// MoveSettle reconciles a shard with the shard table after a group was recovered.
 	MoveSettle MoveKind = 21
-
-	// moveKindsEnd is one more than the highest MoveKind.
-	moveKindsEnd MoveKind = 22
+	// MoveRelease ends a quarantine, and leaves the move unfinished. It needs level 9.
+	MoveRelease MoveKind = 46
 )
+
+// isKnown reports whether k is one of the constants. Other commands have the numbers between them.
+func (k MoveKind) isKnown() bool {
+	return (k >= MoveBeginExport && k <= MoveSettle) || k == MoveRelease
+}
 
 // MoveEntry is an entry of a move. It names the shard, the migration and the state that it was
 // proposed for. If the shard is in another state, the entry does nothing.

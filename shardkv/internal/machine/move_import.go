@@ -326,8 +326,14 @@ func (m *Machine) applyVerification(b *statestore.Batch, c *MoveEntry, sh *Shard
 		sh.importState.ComparePosition = bytes.Clone(c.To)
 		m.saveImport(sh)
 	case MoveDiffers:
+		// A repeated entry must not undo an operator's decision.
+		if m.state.Level >= protocol.Level9 && !sh.importState.Unequal {
+			setQuarantined(m, sh, true)
+		}
 		sh.importState.Unequal = true
 		m.saveImport(sh)
+	case MoveRelease:
+		setQuarantined(m, sh, false)
 	case MoveVerified:
 		if sh.importState.Unequal && m.state.Level < protocol.Level5 {
 			return refuseInvalid("shard %d is stored otherwise than it was handed off", sh.ID)
@@ -336,6 +342,7 @@ func (m *Machine) applyVerification(b *statestore.Batch, c *MoveEntry, sh *Shard
 			b.DeleteRange(spaceOf(kindTombstone, sh))
 		}
 		sh.Unverified = false
+		sh.Quarantined = false
 		sh.importState.Verified = true
 		if c.PauseMicros != 0 {
 			sh.PauseMicros = c.PauseMicros
@@ -347,6 +354,7 @@ func (m *Machine) applyVerification(b *statestore.Batch, c *MoveEntry, sh *Shard
 		if !sh.importState.Verified {
 			return refuseInvalid("shard %d is not verified", sh.ID)
 		}
+		setQuarantined(m, sh, false)
 		sh.importState = nil
 		b.Delete(importKey(sh.ID))
 	}

@@ -50,6 +50,13 @@ func recordVerifications(t *testing.T, rec *recording) {
 		if round%2 == 0 {
 			rec.recordAnswer(x.applyStep(target, t, MoveDiffers, nil))
 		}
+		if rec.level >= protocol.Level9 {
+			write(target)
+			if round < 2 {
+				rec.recordAnswer(x.applyStep(target, t, MoveRelease, nil))
+				write(target)
+			}
+		}
 		for _, kind := range []MoveKind{MoveDone, MoveVerified, MoveDone} {
 			rec.recordAnswer(x.applyStep(target, t, kind, func(c *MoveEntry) { c.PauseMicros = 1500 }))
 			rec.recordStored(t, source, target)

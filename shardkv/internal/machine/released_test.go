@@ -194,7 +194,7 @@ var releasedBytes = map[uint32]map[string]string{
 		"programs":      "33a5a113fc304c228ebc2b2348717e4c",
 		"steps":         "e98f713a7eb43f2f279273b107ce3343",
 		"closures":      "8492036267afc360b2e68c4608fc5a63",
-		"verifications": "4a2e10fc253a59ed76d69b16506329ab",
+		"verifications": "3d6e70a3d131d3841a196e4bc3234d8d",
 		"recoveries":    "bc42d55a2ec6a42b5e6509caeef5bf83",
 		"frames":        "0555026de7b17c40cc115084b1b1d608",
 		"watermarks":    "01630dbd06adf4a7978ebbc83a964b29",
@@ -202,7 +202,7 @@ var releasedBytes = map[uint32]map[string]string{
 		"inserts":       "00456d9eec6d6e00caa707d450801584",
 		"large scans":   "69561ae309b799fb339663f7f1f53b15",
 		"backlogs":      "84f1e53fdade66cadea7c822174c6e8b",
-		"rare states":   "ec37ff0b16a5a0cd3381e23f70a23674",
+		"rare states":   "b2f386c8e3710cd713653a46006fcc51",
 		"trials":        "c969cb74655c12329508f64592e428a9",
 	},
 }

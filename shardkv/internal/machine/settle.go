@@ -49,6 +49,7 @@ func (m *Machine) endImport(b *statestore.Batch, sh *Shard) {
 		sh.importState = nil
 	}
 	sh.Unverified = false
+	sh.Quarantined = false
 }
 
 func (m *Machine) dropShard(b *statestore.Batch, c *MoveEntry, sh *Shard) {

@@ -156,6 +156,9 @@ func (m *Machine) beginStep(b *statestore.Batch, step TxnNumber, lowest uint64, 
 		return p, refusal, nil
 	}
 	for i, sh := range p.shards {
+		if sh.Quarantined {
+			return p, RefuseQuarantined(sh.ID), nil
+		}
 		if sh.touchesLockedKey(parts[i].Compares, parts[i].Ops, parts[i].Otherwise) {
 			return p, refuseLocked(sh), nil
 		}

@@ -39,8 +39,9 @@
 // The target then discards its copy, and the source compares the stored records of its replicas.
 //
 // When the target serves the shard, its leader checks the stored copy against the running digest; see [CheckDigest]. If
-// they differ, the target's replicas are compared. If that does not help, the leader fetches the shard again to name a
-// key in its log, and both copies are kept.
+// they differ, the target's replicas are compared. If that does not help, the leader commits Differs: both copies are
+// kept, and from level 9 on the shard is in quarantine until an operator decides. Then the leader fetches the shard
+// again, to name a key in its log.
 //
 // At last the source's voters vote a second time. The source commits DeleteCopy only if they confirm its leader, and if the
 // leader's digest is the one that the target has activated.

@@ -249,22 +249,23 @@ func (v *Importer) nextWhileServing(now time.Time, target Target) Action {
 		v.cancelRefused = false
 	}
 	page := v.fetch.take()
+	awaitsOperator := target.Import.Unequal && !v.isSearching()
 	switch {
 	case v.phase == finishing:
 		return v.propose(target.NewEntry(machine.MoveDone))
-	case v.mismatch.isForced && target.Import.Verified:
+	case v.mismatch.isForced && target.Import.Verified && !target.Record.Quarantined:
 		return v.askToDelete(target)
 	case v.mismatch.isForced:
 		return v.propose(target.NewEntry(machine.MoveVerified))
-	case target.Import.Unequal && v.sourceLost:
-		v.waitFor(now, "an operator: the stored copy differs from what was handed off, and the recovered source may have lost its copy")
-		return Action{}
-	case target.Import.Unequal:
-		v.waitFor(now, "an operator: the stored copy differs from what was handed off, and both copies are kept")
-		return Action{}
-	case v.phase == differing && v.mismatch.rechecks == rechecksMax && v.isByDigests && !v.mismatch.hasSearched:
+	case target.Import.Unequal && v.isByDigests && !v.mismatch.hasSearched:
 		v.beginSearch()
 		return v.nextWhileServing(now, target)
+	case awaitsOperator && v.sourceLost:
+		v.waitFor(now, "an operator: the stored copy differs from what was handed off, and the recovered source may have lost its copy")
+		return Action{}
+	case awaitsOperator:
+		v.waitFor(now, "an operator: the stored copy differs from what was handed off, and both copies are kept")
+		return Action{}
 	case v.phase == differing && (target.Level < protocol.Level5 || v.mismatch.rechecks == rechecksMax):
 		return v.propose(target.NewEntry(machine.MoveDiffers))
 	case v.phase == differing || v.phase == rechecking:

@@ -179,14 +179,34 @@ func TestALostSourceDoesNotAcquitACopyThatDiffers(t *testing.T) {
 	} {
 		importer := Importer{phase: differing, isByDigests: true, sourceLost: true, mismatch: mismatchState{rechecks: rechecksMax}}
 		now := time.Now()
+		// Clients must not get wrong values for as long as the search takes.
+		target.Import.Unequal = false
+		if action := importer.Next(now, target); len(action.Entries) != 1 || action.Entries[0].Kind != machine.MoveDiffers {
+			t.Fatalf("%s: the first action is %+v, want an entry that records the difference", name, action)
+		}
+		importer.OnApplied(now, true)
+		target.Import.Unequal = true
 		search := importer.Next(now, target).Request
 		if search.GetWant() != flotillav1.PullRequest_WANT_SCAN {
 			t.Fatalf("the importer asks for %v, want a page", search)
 		}
 		importer.OnResponse(now, search, response)
-		if action := importer.Next(now, target); len(action.Entries) != 1 || action.Entries[0].Kind != machine.MoveDiffers {
-			t.Errorf("%s: the next action is %+v, want an entry that records the difference", name, action)
+		if action := importer.Next(now, target); action.Entries != nil || action.Request != nil {
+			t.Errorf("%s: the next action is %+v, want a wait for an operator", name, action)
 		}
+	}
+}
+
+// TestAForcedFinishEndsAQuarantineFirst has a copy that was verified before the source's majority turned out to differ.
+// Its clients must not wait for the source, which may be down.
+func TestAForcedFinishEndsAQuarantineFirst(t *testing.T) {
+	status := &machine.ImportStatus{
+		Record: machine.ShardRecord{State: machine.ShardOwned, Quarantined: true},
+		Import: machine.Import{Unequal: true, Verified: true},
+	}
+	importer := Importer{mismatch: mismatchState{isForced: true}}
+	if action := importer.Next(time.Now(), Target{ImportStatus: status}); len(action.Entries) != 1 || action.Entries[0].Kind != machine.MoveVerified {
+		t.Errorf("the action is %+v, want an entry that ends the quarantine", action)
 	}
 }
 

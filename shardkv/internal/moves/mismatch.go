@@ -36,7 +36,7 @@ type mismatchState struct {
 
 // beginSearch fetches the source's copy again, after the digests have shown a difference that no repair has removed.
 // The pages only serve to name an item in the log. They cannot acquit the copy, because a client may have overwritten what
-// was wrong.
+// was wrong. So the difference is committed first: the search may take long, and needs the source.
 func (v *Importer) beginSearch() {
 	v.mismatch.hasSearched = true
 	v.phase = comparingPages

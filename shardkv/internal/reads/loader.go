@@ -33,7 +33,7 @@ type loader struct {
 
 	// earliestExpiry is the earliest expiry of a key or field that was read, or 0 if none expires.
 	earliestExpiry int64
-	// obstacle is the first shard that the group does not serve, or else the last lock in the way.
+	// obstacle is the first shard that the group does not serve, or else the last lock or quarantine in the way.
 	obstacle Outcome
 	// passedLock is set if the program has passed a newer lock.
 	passedLock *machine.Intent

@@ -73,7 +73,7 @@ func (r *program) runAt(s *Source, now int64) Outcome {
 		return failed(space.Err())
 	case !s.state.Born:
 		return Outcome{Kind: notServed}
-	case o.Kind == notServed && o.shard == r.Shard:
+	case o.Kind == Answered, o.Kind == notServed && o.shard == r.Shard:
 		return o
 	case o.Kind == notServed || needsListing || r.Questions.HasOpen():
 		r.CrossesGroups = r.CrossesGroups || o.Kind == notServed

@@ -149,6 +149,9 @@ func (s *Source) open(shard shardmap.ShardID, keys *machine.Query, passes passin
 		return c, failed(err)
 	case !s.state.Born || !record.State.Serves():
 		return c, Outcome{Kind: notServed, shard: shard, peer: record.Peer}
+	case record.Quarantined && len(keys.Compares)+len(keys.Ops)+len(keys.Otherwise) > 0:
+		// A query without keys is a probe, which asks about the group.
+		return c, answered(machine.RefuseQuarantined(shard))
 	case isUnlocked:
 		return c, Outcome{}
 	}

@@ -57,7 +57,7 @@ func (w *Watch) beginEmptyShards(ctx context.Context) (err error) {
 	w.pending.parts = slices.Grow(w.pending.parts, len(parts))
 	for i, history := range histories {
 		c := &cursors[i]
-		if c.phase != startsWithSnapshot || !c.isServed || !history.Served {
+		if c.phase != startsWithSnapshot || !c.isServed || !history.Served || history.Quarantined {
 			continue
 		}
 		isEmpty, err := probe.isEmpty(machine.Copy{Shard: c.shard(), Incarnation: history.LastIncarnation})

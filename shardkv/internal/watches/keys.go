@@ -100,6 +100,9 @@ func (w *Watch) reportKeys(ctx context.Context, c *cursor) (sentBytes int, err e
 		// beginOrEnd handles shards that are not served.
 		return 0, nil
 	}
+	if history.Quarantined {
+		return 0, machine.QuarantineError{Shard: id}
+	}
 	state, err := machine.ReadGroup(view)
 	if err != nil {
 		return 0, err

@@ -61,7 +61,7 @@ func (v *WaitView) update(s *flotillav1.ClusterStatus) {
 	if v.HasProgressLine() {
 		v.PrintIfDue(v.progress.Text)
 	}
-	for _, c := range report.Judge(s, time.Now()).ConcernsOfKind(concern.Stalled, concern.MoveHeld, concern.CannotPlace) {
+	for _, c := range report.Judge(s, time.Now()).ConcernsOfKind(concern.Stalled, concern.ShardQuarantined, concern.MoveHeld, concern.CannotPlace) {
 		if key := (report.Concern{Kind: c.Kind, Node: c.Node, Move: c.Move}); !v.printed[key] {
 			v.printed[key] = true
 			v.PrintLine(c.Text)

@@ -98,7 +98,7 @@ func NewShardCommand(g *cli.Globals) *cobra.Command {
 to which shard it belongs. Each shard is served by one group. The planner
 spreads the shards over the groups; move one yourself only if you have a
 reason.`,
-		list, locate, newShardMoveCommand(g), newUnpinCommand(g), newRemakeShardCommand(g))
+		list, locate, newShardMoveCommand(g), newUnpinCommand(g), newRemakeShardCommand(g), newServeShardCommand(g))
 }
 
 // locate finds a key's shard, group and leader in the status.

@@ -158,13 +158,15 @@ func newMoveFinishCommand(g *cli.Globals) *cobra.Command {
 		Use:   "finish ID",
 		Short: "End a move that keeps its old copies, and delete them",
 		Long: `A move deletes the old copies of its shard only if a majority of them agrees
-with the new copy. Otherwise it keeps them, and "flotilla status" warns. The
-new group serves the shard meanwhile, but the shard cannot move again.
+with the new copy. Otherwise it keeps them, the shard cannot move again, and
+"flotilla status" says why.
 
 If nodes of the old group are down, start them: the move may then finish by
-itself. If not, the new group may have wrong values. The log of its leader
-names the first key that differs. Correct the keys, or restore them from a
-backup. Then run this command, which deletes the old copies for good.`,
+itself. If the copies differ, the shard is in quarantine: begin with
+"flotilla shard serve --help".
+
+This command deletes the old copies for good. It also ends a quarantine, so
+clients then see the new copy, right or wrong.`,
 		Example: "  flotilla move finish 12 --accept-loss",
 		Args:    cli.CheckArgs,
 	}
