@@ -97,6 +97,8 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		CPU:          n.options.CPU,
 		SlowRequests: n.slowRequests,
 
+		OnUsersRecovered: n.newerUsers.Remove,
+
 		LastMap: identity.LastNodes,
 		SaveMap: n.identity.saveMap,
 		Logger:  n.logger,

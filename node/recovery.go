@@ -15,6 +15,8 @@ type Remains struct {
 	// Access has the users in the node's last shard map. Its Revision is the entry of the config group that changed
 	// them last, which the node's own replica may lack.
 	Access shardmap.Access
+	// Level is the feature level in that map.
+	Level uint32
 	// Replica is the node's replica of the config group. If it is 0, there is none, and the fields
 	// below are not set.
 	Replica raft.ReplicaID
@@ -50,7 +52,7 @@ func InspectConfig(dataDir string) (*Remains, error) {
 		return nil, err
 	}
 	return &Remains{
-		Name: r.Name, Node: r.Node, ClusterID: r.ClusterID, Access: r.Access, Follow: r.Follow,
+		Name: r.Name, Node: r.Node, ClusterID: r.ClusterID, Access: r.Access, Level: r.Level, Follow: r.Follow,
 		Replica: r.Replica, Last: r.Last, LastTerm: r.LastTerm, Cut: r.Cut, Voters: r.Voters, State: r.State,
 		Damaged: r.Damaged, Unreadable: r.Unreadable, Replayable: r.Replayable,
 	}, err

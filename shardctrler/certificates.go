@@ -8,7 +8,6 @@ import (
 
 	"google.golang.org/grpc/status"
 
-	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -27,18 +26,17 @@ const (
 	certificatesRetryEvery = time.Second
 )
 
-// completeRegistration stores the names of a registered node's certificates at the leader, and returns the response.
-func (r Certificates) completeRegistration(ctx context.Context, machine *Machine, node raft.NodeID, names []string) (*flotillav1.RegisterResponse, error) {
-	if s := machine.State(); s.Has(protocol.Level9) && !slices.Equal(topology.CertificateNamesOf(s, node), names) {
-		// A refused node keeps asking, which must not fill the log.
-		if err := topology.CheckCertificateNames(s, names); err != nil {
-			return nil, err
-		}
-		if _, err := r.c.propose(ctx, topology.NameCertificates{Node: node, Names: names}); err != nil {
-			return nil, err
-		}
+// storeNames stores the names of a registered node's certificates at the leader.
+func (r Certificates) storeNames(ctx context.Context, s *topology.State, node raft.NodeID, names []string) error {
+	if !s.Has(protocol.Level9) || slices.Equal(topology.CertificateNamesOf(s, node), names) {
+		return nil
 	}
-	return registerResponse(machine.State(), node), nil
+	// A refused node keeps asking, which must not fill the log.
+	if err := topology.CheckCertificateNames(s, names); err != nil {
+		return err
+	}
+	_, err := r.c.propose(ctx, topology.NameCertificates{Node: node, Names: names})
+	return err
 }
 
 // Register replaces the common names of this node's certificates, and returns the revision of the users that

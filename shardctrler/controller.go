@@ -93,6 +93,9 @@ type Options struct {
 	// Users is the node's table of users, which the controller updates from each new map. If it is nil, the controller
 	// creates a table itself.
 	Users *access.Users
+	// OnUsersRecovered is called at the first start after a recovery of the config group, once that group has the users of
+	// LastMap or newer ones. It may be nil.
+	OnUsersRecovered func()
 	// CertificateNames returns the common names of the node's certificates, and none without TLS. It may be nil.
 	CertificateNames func() []string
 	// ClientsWithoutUser returns the node's recent clients that feature level 9 may refuse. It may be nil.
@@ -204,6 +207,7 @@ func New(options Options) *Controller {
 	if lastMap, err := DecodeMap(options.LastMap); err == nil {
 		// The stored users apply even if a recovery has given the cluster a new ID.
 		c.maps.users.Follow(lastMap)
+		c.maps.earlierUsers = earlierUsersOf(lastMap)
 	}
 	return c
 }
@@ -231,7 +235,11 @@ func (c *Controller) Start() {
 	}
 }
 
-func (c *Controller) saveMaps(ctx context.Context) { c.saver.run(ctx, c.maps) }
+func (c *Controller) saveMaps(ctx context.Context) {
+	if c.maps.earlierUsers.awaitAnswer(ctx) {
+		c.saver.run(ctx, c.maps)
+	}
+}
 
 // BeginStop must be called before the node hands over its leaderships. From then on the
 // node no longer reconciles, and reports that it is stopping, so that it gets no

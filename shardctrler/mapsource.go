@@ -41,10 +41,12 @@ const (
 // map never moves backward: the higher revision wins, and for a single shard the higher generation. The exception
 // is a map that may have come from a replica with wrong data; see distrust.
 type MapSource struct {
-	view    nodeView
-	users   *access.Users
-	logger  *slog.Logger
-	changed wakeup.Broadcast
+	view  nodeView
+	users *access.Users
+	// earlierUsers is set before the source is used.
+	earlierUsers earlierUsers
+	logger       *slog.Logger
+	changed      wakeup.Broadcast
 	// wakeWatcher is signalled by Refresh, and wakes the watcher.
 	wakeWatcher chan struct{}
 	// wakeConfirmer is signalled by Refresh, and wakes Controller.confirmReplica.
@@ -173,7 +175,7 @@ func (s *MapSource) merge(m *shardmap.Map) bool {
 		return false
 	}
 	// Update the users first, so that no request sees the new map with the old users.
-	s.users.Follow(merged)
+	s.users.Follow(s.earlierUsers.appliedTo(merged))
 	s.current.Store(merged)
 	s.history.Add(merged)
 	return true

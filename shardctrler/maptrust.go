@@ -50,7 +50,7 @@ func (s *MapSource) replace(m *shardmap.Map, trustAtRequest trustState) bool {
 	if s.trust != trustAtRequest || m.ClusterID != s.cluster {
 		return false
 	}
-	s.users.Follow(m)
+	s.users.Follow(s.earlierUsers.appliedTo(m))
 	s.current.Store(m)
 	s.history = mapcodec.History{}
 	s.history.Add(m)

@@ -193,11 +193,15 @@ func (c *Controller) registerOnce(ctx context.Context, addr string) error {
 	id := c.identity()
 	request := registerRequest(&c.options, id, c.options.CertificateNames())
 	if id.Node != 0 {
+		request.UsersBeforeRecovery = c.maps.earlierUsers.toWire()
 		answer, err := c.Register(ctx, request)
-		if err != nil {
-			return err
+		if err == nil {
+			err = c.storeRegistration(ctx, id, answer)
 		}
-		return c.storeRegistration(ctx, id, answer)
+		if err == nil || isRefusal(err) {
+			c.maps.dropEarlierUsers()
+		}
+		return err
 	}
 	if addr == "" {
 		return errNoPeer
@@ -284,6 +288,9 @@ func (c *Controller) storeRegistration(ctx context.Context, previous Identity, a
 	}
 	if m, err := mapFromWire(answer.Map); err == nil {
 		c.maps.offer(m)
+	}
+	if c.maps.earlierUsers.areCoveredBy(answer) && c.options.OnUsersRecovered != nil {
+		c.options.OnUsersRecovered()
 	}
 	c.registration.setRegistered()
 	return nil

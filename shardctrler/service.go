@@ -216,7 +216,6 @@ func (c *Controller) registerHere(ctx context.Context, command topology.Register
 	if s.Has(protocol.Level2) {
 		command.Highest = protocol.ReportedRange(r.Protocol, r.OldestProtocol).Current
 	}
-	names := toStrings(r.CertificateNames)
 	now := time.Now()
 	changes, refusal := topology.TryRegister(s, command, now.UnixMilli())
 	if n, known, err := s.CheckRegister(command); err == nil && known {
@@ -227,7 +226,7 @@ func (c *Controller) registerHere(ctx context.Context, command topology.Register
 				return nil, err
 			}
 		}
-		return CertificatesOf(c).completeRegistration(ctx, lead.machine, n.ID, names)
+		return completeRegistration(ctx, c, lead.machine, n.ID, r)
 	}
 	if clustername.Differ(r.ClusterName, s.Policy.ClusterName) {
 		return nil, topology.Invalidf("the cluster has the name %q, but --cluster-name is %.140q: correct it or --join", s.Policy.ClusterName, r.ClusterName)
@@ -236,7 +235,7 @@ func (c *Controller) registerHere(ctx context.Context, command topology.Register
 		// The node asks every second while it waits, which must not fill the log.
 		return nil, c.applicants.refuse(s, command.Addr, taken, now)
 	}
-	if err := topology.CheckCertificateNames(s, names); err != nil && refusal == nil && s.Has(protocol.Level9) {
+	if err := topology.CheckCertificateNames(s, toStrings(r.CertificateNames)); err != nil && refusal == nil && s.Has(protocol.Level9) {
 		return nil, err
 	}
 	answer, err := c.propose(ctx, command)
@@ -248,11 +247,20 @@ func (c *Controller) registerHere(ctx context.Context, command topology.Register
 	if !ok {
 		return nil, fmt.Errorf("unexpected answer %T to a registration", answer)
 	}
-	return CertificatesOf(c).completeRegistration(ctx, lead.machine, registered.Node, names)
+	return completeRegistration(ctx, c, lead.machine, registered.Node, r)
 }
 
-func registerResponse(s *topology.State, node raft.NodeID) *flotillav1.RegisterResponse {
-	return &flotillav1.RegisterResponse{ClusterId: s.ClusterID, NodeId: uint64(node), Map: mapcodec.EncodeForNodes(s.Map())}
+// completeRegistration stores the users and the names that a registered node brings along, and returns the response.
+func completeRegistration(ctx context.Context, c *Controller, machine *Machine, node raft.NodeID, r *flotillav1.RegisterRequest) (*flotillav1.RegisterResponse, error) {
+	if err := recoverUsers(ctx, c, machine.State(), node, r); err != nil {
+		return nil, err
+	}
+	if err := CertificatesOf(c).storeNames(ctx, machine.State(), node, toStrings(r.CertificateNames)); err != nil {
+		return nil, err
+	}
+	s := machine.State()
+	return &flotillav1.RegisterResponse{ClusterId: s.ClusterID, NodeId: uint64(node), Map: mapcodec.EncodeForNodes(s.Map()),
+		RecoveredUsersRevision: topology.RecoveredUsersRevision(s)}, nil
 }
 
 func identityOf(r *flotillav1.RegisterResponse) Identity {

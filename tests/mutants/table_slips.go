@@ -91,6 +91,18 @@ func slipMutants() []*mutant {
 			killers: by("./node", "TestLogAndStateMustBelongTogether"),
 		},
 		{
+			name:    "slip-recovery-revives-users",
+			breaks:  "a node brings its newer users into a recovered cluster",
+			changes: in("shardctrler/registrar.go", "request.UsersBeforeRecovery = c.maps.earlierUsers.toWire()", ""),
+			killers: by(tool, "TestARecoveryKeepsTheNewestUsers"),
+		},
+		{
+			name:    "slip-users-of-another-log",
+			breaks:  "users from before two recoveries do not count as newer",
+			changes: in("node/internal/recovery/recovery.go", "m.ClusterID == oldCluster && m.Revision == 0", "false"),
+			killers: by(tool, "TestUsersFromBeforeTwoRecoveriesAreNotNewer"),
+		},
+		{
 			name:    "slip-node-follows-a-second-recovery",
 			breaks:  "a node that has run after one recovery does not follow a different recovery",
 			changes: in("node/internal/recovery/recovery.go", "case !canLeaveRecovery(fs, log, dataDir, oldCluster):", "case false:"),

@@ -16,16 +16,35 @@ import (
 func EncodeForNodes(m *shardmap.Map) *flotillav1.ShardMap {
 	message := Encode(m)
 	message.Holds = EncodeHolds(m.Holds)
-	if a := &m.Access; a.Revision != 0 {
-		message.Users = &flotillav1.Users{Revision: a.Revision, Enforced: a.Enforced, FormerUsers: a.FormerUsers}
-		for _, n := range a.Nodes {
-			message.Users.NodeCertificates = append(message.Users.NodeCertificates, &flotillav1.NodeCertificate{NodeId: uint64(n.Node), Name: []byte(n.Name)})
-		}
-		for _, u := range a.Users {
-			message.Users.Users = append(message.Users.Users, &flotillav1.User{Name: u.Name, Rules: []byte(u.Rules), Revision: u.Revision})
-		}
+	if m.Access.Revision != 0 {
+		message.Users = EncodeUsers(&m.Access)
 	}
 	return message
+}
+
+// EncodeUsers returns a as a protobuf message, which must not be sent to clients.
+func EncodeUsers(a *shardmap.Access) *flotillav1.Users {
+	message := &flotillav1.Users{Revision: a.Revision, Enforced: a.Enforced, FormerUsers: a.FormerUsers}
+	for _, n := range a.Nodes {
+		message.NodeCertificates = append(message.NodeCertificates, &flotillav1.NodeCertificate{NodeId: uint64(n.Node), Name: []byte(n.Name)})
+	}
+	for _, u := range a.Users {
+		message.Users = append(message.Users, &flotillav1.User{Name: u.Name, Rules: []byte(u.Rules), Revision: u.Revision})
+	}
+	return message
+}
+
+// DecodeUsers is the inverse of EncodeUsers. The message may be nil.
+func DecodeUsers(message *flotillav1.Users) shardmap.Access {
+	a := shardmap.Access{Revision: message.GetRevision(), Enforced: message.GetEnforced()}
+	for _, u := range message.GetUsers() {
+		a.Users = append(a.Users, shardmap.User{Name: u.GetName(), Rules: string(u.GetRules()), Revision: u.GetRevision()})
+	}
+	for _, n := range message.GetNodeCertificates() {
+		a.Nodes = append(a.Nodes, shardmap.NodeCertificate{Node: raft.NodeID(n.GetNodeId()), Name: string(n.GetName())})
+	}
+	a.FormerUsers = message.GetFormerUsers()
+	return a
 }
 
 // Encode returns m as a protobuf message, without the users and the holds.
@@ -85,7 +104,7 @@ func decode(message *flotillav1.ShardMap) *shardmap.Map {
 		Nodes:     make([]shardmap.Node, len(message.GetNodes())),
 		Hash:      DecodeHash(message.GetHash()),
 		Level:     message.GetLevel(),
-		Access:    shardmap.Access{Revision: message.GetUsers().GetRevision(), Enforced: message.GetUsers().GetEnforced()},
+		Access:    DecodeUsers(message.GetUsers()),
 		Holds:     decodeHolds(message.GetHolds()),
 
 		GroupReplicas:  message.GetReplicas(),
@@ -97,13 +116,6 @@ func decode(message *flotillav1.ShardMap) *shardmap.Map {
 		KeyspaceEvents: message.GetKeyspaceEvents(),
 		VerifyEvery:    time.Duration(min(message.GetVerifyEveryMs(), millisecondsMax)) * time.Millisecond,
 	}
-	for _, u := range message.GetUsers().GetUsers() {
-		m.Access.Users = append(m.Access.Users, shardmap.User{Name: u.GetName(), Rules: string(u.GetRules()), Revision: u.GetRevision()})
-	}
-	for _, n := range message.GetUsers().GetNodeCertificates() {
-		m.Access.Nodes = append(m.Access.Nodes, shardmap.NodeCertificate{Node: raft.NodeID(n.GetNodeId()), Name: string(n.GetName())})
-	}
-	m.Access.FormerUsers = message.GetUsers().GetFormerUsers()
 	for i, a := range message.GetShards() {
 		m.Shards[i] = shardmap.Assignment{Group: raft.GroupID(a.GetGroup()), Generation: shardmap.Generation(a.GetGeneration())}
 	}

@@ -37,6 +37,7 @@ type Remains struct {
 	Unreadable bool
 	Replayable bool
 	Access     shardmap.Access
+	Level      uint32
 
 	// membership is the latest membership of the config group.
 	membership raft.Membership
@@ -86,7 +87,7 @@ func inspect(fs vfs.FS, log *logstore.Store, dataDir string) (*Remains, error) {
 		r.Follow = identity.Before[n-1] + followSeparator + identity.ClusterID
 	}
 	if m, err := shardctrler.DecodeMap(identity.LastNodes); err == nil {
-		r.Access = m.Access
+		r.Access, r.Level = m.Access, m.Level
 	}
 	key, exists := ConfigReplica(log)
 	if !exists {
@@ -247,9 +248,15 @@ func canLeaveRecovery(fs vfs.FS, log *logstore.Store, dataDir, oldCluster string
 // moveToCluster stores an identity with a new cluster id. It keeps the shard map in the identity, because
 // its addresses are still useful, but sets its revision to 0, so that any other map replaces it.
 func moveToCluster(log *logstore.Store, identity logstore.Identity, cluster string) error {
-	identity.Before = append(slices.Clone(identity.Before), identity.ClusterID)
+	oldCluster := identity.ClusterID
+	identity.Before = append(slices.Clone(identity.Before), oldCluster)
 	identity.ClusterID = cluster
 	if m, err := shardctrler.DecodeMap(identity.LastNodes); err == nil {
+		if m.ClusterID == oldCluster && m.Revision == 0 {
+			// The node has missed the whole time since an earlier recovery. The revision of its users is an index of another
+			// log, and must not make them look newer.
+			m.Access.Revision = min(m.Access.Revision, shardctrler.OldestUsersRevision)
+		}
 		m.ClusterID = cluster
 		m.Revision = 0
 		identity.LastNodes, err = shardctrler.EncodeMap(m)

@@ -21,6 +21,13 @@ func FindNewerUsers(dataDir string) NewerUsers {
 	return NewerUsers(path)
 }
 
+// Remove deletes the file, once the cluster has its users. If that fails, the warning stays.
+func (path NewerUsers) Remove() {
+	if path != "" {
+		_ = os.Remove(string(path))
+	}
+}
+
 // Warnings reminds the operator of the file until it is deleted.
 func (path NewerUsers) Warnings() []string {
 	if path == "" {

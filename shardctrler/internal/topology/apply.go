@@ -138,6 +138,9 @@ func (d *draft) apply(c Command) any {
 	case RememberLocation:
 		c.applyTo(d)
 		return nil
+	case RecoverUsers:
+		c.applyTo(d)
+		return nil
 	case UserOrder:
 		return d.applyWithUser(c)
 	case Once:

@@ -96,6 +96,7 @@ const tagMissingRights byte = 62
 const (
 	tagNameCertificates byte = 70 + iota
 	tagRememberLocation
+	tagRecoverUsers
 )
 
 // These tags identify the body of an operation.
@@ -257,6 +258,12 @@ func (c *codec) command(tag byte, v Command) Command {
 		})
 	case tagRememberLocation:
 		return codeFields(v, func(v *RememberLocation) { c.fields(&v.Digest) })
+	case tagRecoverUsers:
+		return codeFields(v, func(v *RecoverUsers) {
+			c.fields(&v.Node, &v.Revision, &v.Enforced)
+			codeList(c, &v.Users, func(u *shardmap.User) { c.fields(&u.Name, &u.Rules, &u.Revision) })
+			c.fields(&v.FormerUsers)
+		})
 	case tagDeleteUsers:
 		return codeFields(v, func(v *DeleteUsers) { codeList(c, &v.Names, c.text) })
 	case tagEnforce:

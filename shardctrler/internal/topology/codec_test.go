@@ -78,6 +78,7 @@ func everyCommand() []topology.Command {
 		topology.CancelMove{Move: 1 << 40},
 		topology.ReportMove{Move: 7, State: topology.MoveFailed, Pause: 1500, Bytes: -1},
 		topology.RememberLocation{Digest: 1 << 63},
+		topology.RecoverUsers{Node: 4, Revision: 300, Enforced: true, Users: []shardmap.User{{Name: "ops", Rules: "on", Revision: 7}}, FormerUsers: []uint64{1 << 63}},
 		topology.NameCertificates{Node: 300, Names: []string{"n1", ""}},
 		topology.RaiseLevel{Level: 9, Protection: topology.Protection{Nodes: []shardmap.NodeCertificate{{Node: 1, Name: "n1"}},
 			Users: []topology.PutUser{{Name: "ops", Rules: "on", RedactedRules: "on"}}}},

@@ -172,6 +172,7 @@
 //	62 MissingRights users b, enforcement b; from level 8 on
 //	70 NameCertificates node u, name t*; from level 9 on
 //	71 RememberLocation digest u; likewise
+//	72 RecoverUsers node u, revision u, enforced b, (name t, rules t, revision u)*, digest of a deleted user u*; likewise
 //
 //	registration  random id t, name t, zone t, addr t, gossip t, resp t, http t, version t
 //	protection    (node u, name t)*, (the fields of 23)*
@@ -236,5 +237,6 @@
 //	'i' 0          earlier pins: (shard u, group u)*; from level 7 on
 //	'C' 0          certificates: (node u, name t)*, digest of a deleted user u*; from level 9 on
 //	'L' 0          locations: digest of a backup location u*; from level 9 on
+//	'R' 0          recovered users: revision u, is replaceable b; from level 9 on
 //	'z' 0          zones arrive until i; from level 7 on
 package topology

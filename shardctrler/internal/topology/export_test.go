@@ -106,7 +106,7 @@ func EncodedState(s *State) []byte {
 		keysOf(s.Nodes), keysOf(s.Groups), keysOf(s.Configs), keysOf(s.Operations), keysOf(s.Moves), keysOf(s.Events),
 		keysOf(s.Decisions), keysOf(s.Doubts), keysOf(s.Users), keysOf(s.Receipts), keysOf(s.Failures),
 		keysOf(s.Comparisons), keysOf(s.Journals))
-	for _, kind := range []recordKind{recordMeta, recordLost, recordLevel, recordSettings, recordAccess, recordChecks, recordHolds, recordEarlierPins, recordZoneArrival, recordCertificates, recordLocations} {
+	for _, kind := range []recordKind{recordMeta, recordLost, recordLevel, recordSettings, recordAccess, recordChecks, recordHolds, recordEarlierPins, recordZoneArrival, recordCertificates, recordLocations, recordRecoveredUsers} {
 		keys = append(keys, recordKey{kind: kind})
 	}
 	for page := range (len(s.Shards) + shardsPerPage - 1) / shardsPerPage {

@@ -15,6 +15,9 @@ func drawLevel9(h *history, c Command) Command {
 	if len(h.state.Nodes) == 0 {
 		return c
 	}
+	if h.state.recoveredUsers.isReplaceable && h.intN(3) == 0 {
+		return drawRecoverUsers(h)
+	}
 	switch h.intN(100) {
 	case 0, 1:
 		names := []string{drawCommonName(h), drawCommonName(h)}
@@ -27,6 +30,11 @@ func drawLevel9(h *history, c Command) Command {
 		return RememberLocation{Digest: uint64(h.intN(8))}
 	}
 	return c
+}
+
+func drawRecoverUsers(h *history) RecoverUsers {
+	return RecoverUsers{Node: h.node(), Revision: h.state.recoveredUsers.revision + uint64(h.intN(3)), Enforced: h.intN(2) == 0,
+		Users: []shardmap.User{{Name: drawCommonName(h), Rules: pick(h, []string{"on", "off"})}}, FormerUsers: []uint64{shardmap.NameDigest("gone")}}
 }
 
 func drawCommonName(h *history) string {

@@ -52,8 +52,9 @@ const (
 	recordZoneArrival recordKind = 'z'
 	recordMaintenance recordKind = 'b'
 	// The following kinds need feature level 9.
-	recordCertificates recordKind = 'C'
-	recordLocations    recordKind = 'L'
+	recordCertificates   recordKind = 'C'
+	recordLocations      recordKind = 'L'
+	recordRecoveredUsers recordKind = 'R'
 )
 
 // shardsPerPage keeps a page at about a kilobyte. Each move of a shard rewrites the whole page.
@@ -184,6 +185,9 @@ func (c *codec) record(s *State, k recordKey) bool {
 	case recordLocations:
 		c.fields(&s.locations)
 		return len(s.locations) > 0
+	case recordRecoveredUsers:
+		c.fields(&s.recoveredUsers.revision, &s.recoveredUsers.isReplaceable)
+		return s.recoveredUsers != recoveredUsers{}
 	case recordReceipt:
 		return codeElement(c, &s.Receipts, k, c.receipt)
 	case recordFailures:

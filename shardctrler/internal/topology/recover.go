@@ -46,6 +46,7 @@ func (d *draft) takeOver(c TakeOver) error {
 	if config := d.Config(); config.Num != 0 {
 		d.addConfig("the config group was recovered", d.ownersForNewConfig(), config.Pinned)
 	}
+	awaitNewerUsers(d)
 	d.mapChanged()
 	d.addEvent("recover-config", "cluster", fmt.Sprintf("an operator has the config group go on from one replica, as cluster %s; it was %s", c.ClusterID, c.From))
 	return nil

@@ -29,7 +29,7 @@ var releasedSums = map[uint32][]uint64{
 	6: {0x409a8397c6c3bcba, 0xdc8a39e7a62100f9, 0x8f4fe24259c0b317}, // 0.6.0
 	7: {0x9847999119b8238b, 0xb9cf5ba57b9a3d2a, 0x95fd44e26d37c28c}, // 0.7.0
 	8: {0x6210d67b5d954b69, 0x2bb599aaf94b1a79, 0xfd6d70c8f11ca5bc}, // 0.8.0
-	9: {0x2fe50d467590820d, 0x75ec930e1a359e67, 0x3e537e77a6325f27}, // 0.9.0; these may change until it is released
+	9: {0x7002973fbe633cfe, 0x843b116cba694706, 0x3e537e77a6325f27}, // 0.9.0; these may change until it is released
 }
 
 // furtherHistories also draw the commands that the histories above leave out. Each uses the draws of its own row and of
@@ -42,7 +42,7 @@ var furtherHistories = []struct {
 	{6, drawLevel6, []uint64{0x15f58176deb7e3b9, 0x3ad9cb0dfbac559a, 0x79156b011a0ccfb8}}, // 0.6.0
 	{7, drawLevel7, []uint64{0x63b7f97029210dcf, 0x2bd441a225d53638, 0xa174e2a434fa3ee7}}, // 0.7.0
 	{8, drawLevel8, []uint64{0x2dc61573f5ccfdaf, 0xb7c54510a14ae6ec, 0x72fed8e8d663358f}}, // 0.8.0
-	{9, drawLevel9, []uint64{0x4b4b18cbbd3e4391, 0x6b5031d692417a0, 0xd69860d20f7915e0}}, // 0.9.0; these may change until it is released
+	{9, drawLevel9, []uint64{0x791dcea969e20d95, 0x6b5031d692417a0, 0xc5f48dce20cd787f}}, // 0.9.0; these may change until it is released
 }
 
 // releasedScripts holds the hashes of the scripted histories, as release 0.7.0 computes them unless a row names another.

@@ -84,7 +84,8 @@ type State struct {
 	Users  []User
 	Access Access
 	// certificates is empty below feature level 9.
-	certificates shardmap.Certificates
+	certificates   shardmap.Certificates
+	recoveredUsers recoveredUsers
 	// locations has the digests of the backup locations, the most recently used last. It is empty below feature level 9.
 	locations []uint64
 	// Receipts holds the receipts of the latest orders, sorted by number, without gaps.

@@ -138,6 +138,16 @@ func (d *draft) putUser(c PutUser) error {
 		return Stalef("the rules of all users would have %d bytes: the limit is %d", size, limits.UsersBytesMax)
 	case !exists && len(d.Users) >= limits.UsersMax:
 		return Stalef("there are %d users, which is the limit", len(d.Users))
+	}
+	keepPresentUsers(d)
+	storeUser(d, c)
+	return nil
+}
+
+// storeUser creates or replaces a user without any checks.
+func storeUser(d *draft, c PutUser) {
+	u, exists := d.User(c.Name)
+	switch {
 	case !exists && len(d.Users) > 0:
 		u.ID = d.Users[len(d.Users)-1].ID + 1
 	case !exists:
@@ -147,7 +157,6 @@ func (d *draft) putUser(c PutUser) error {
 	put(d, &d.Users, u)
 	d.Access.missing.Users = false
 	d.accessChanged("set-user", "user "+c.Name, c.RedactedRules)
-	return nil
 }
 
 // usersBytes returns the size to which limits.UsersBytesMax applies.
@@ -159,6 +168,7 @@ func usersBytes(s *State) (size int) {
 }
 
 func (d *draft) deleteUsers(c DeleteUsers) (deleted int) {
+	keepPresentUsers(d)
 	for _, name := range c.Names {
 		if u, exists := d.User(name); exists {
 			remove(d, &d.Users, u.ID)
@@ -173,6 +183,7 @@ func (d *draft) deleteUsers(c DeleteUsers) (deleted int) {
 }
 
 func (d *draft) enforce(c SetEnforced) {
+	keepPresentUsers(d)
 	if d.Access.Enforced == c.On {
 		return
 	}

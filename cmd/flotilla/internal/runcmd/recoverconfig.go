@@ -35,8 +35,8 @@ their majority.
     unless no other is left. Run the command there with --accept-loss, and for a
     damaged state also with --use-damaged. It prints the command for step 4.
  4. Run that command on every other data directory.
- 5. Start all nodes, and restart programs that use the Go client. If a node has
-    saved newer users in step 3 or 4, apply them as it said.
+ 5. Start all nodes, and restart programs that use the Go client. Change no user
+    until all have started, because they bring back the newest users.
  6. Run "flotilla status". Recover groups without a leader with
     "flotilla group recover". Then remove the lost nodes with
     "flotilla node remove".
@@ -104,7 +104,7 @@ the mistake before step 5, repeat step 4 with --instead.`,
 			return err
 		}
 		// The node may have fetched a shard map that its own replica had not reached.
-		saveNewerUsers(out, *dir, remains.Access, remains.Last)
+		saveNewerUsers(out, *dir, remains, remains.Last)
 		_, err = fmt.Fprintf(out, "\nthe config group continues from this node. Run this on the data directory of each other remaining node:\n"+
 			"  flotilla config recover --data-dir DIR --last-entry %d:%d --follow %s\nThen start all nodes and run flotilla status.\n"+
 			"If you make backups, run flotilla backup create LOCATION --take-over once: they belong to the cluster id from before.\n",
@@ -139,7 +139,7 @@ func followRecovery(out io.Writer, dir, follow, lastEntry string, instead bool) 
 	}
 	// The node keeps its users until it starts. If it has followed before, it may have started since.
 	if remains != nil && !strings.HasSuffix(follow, "/"+remains.ClusterID) {
-		saveNewerUsers(out, dir, remains.Access, index)
+		saveNewerUsers(out, dir, remains, index)
 	}
 	_, err = fmt.Fprintln(out, "this node now belongs to the recovered cluster: start it")
 	return err

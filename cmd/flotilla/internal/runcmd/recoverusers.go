@@ -11,16 +11,20 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/ops/userfile"
+	"github.com/flotilla-kv/flotilla/node"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // saveNewerUsers keeps the users that the node in dir knows, if they have changed after the last entry of the recovered
-// config group, and prints how to apply them. That entry is 0 if it is unknown. The node forgets these users at its next
-// start, and a deleted user could then log in again. A recovery must not fail for their sake, so an error is only printed.
-func saveNewerUsers(out io.Writer, dir string, known shardmap.Access, recoveredLast raft.Index) {
+// config group. That entry is 0 if it is unknown. From feature level 9 on, the node applies them itself and deletes the
+// file, unless users have changed by then. Below, the operator is told how to apply them. A recovery must not fail for
+// their sake, so an error is only printed.
+func saveNewerUsers(out io.Writer, dir string, remains *node.Remains, recoveredLast raft.Index) {
+	known := remains.Access
 	if known.Revision <= uint64(recoveredLast) {
 		return
 	}
@@ -28,6 +32,10 @@ func saveNewerUsers(out io.Writer, dir string, known shardmap.Access, recoveredL
 	path := filepath.Join(dir, datadir.NewerUsersFile)
 	if err := writeUsers(path, known); err != nil {
 		fmt.Fprintf(out, "They could not be saved, so check flotilla user list when the cluster runs: %v\n", err)
+		return
+	}
+	if remains.Level >= protocol.Level9 {
+		fmt.Fprintln(out, "If they are newer, it applies them when it starts. Change no user before that.")
 		return
 	}
 	if recoveredLast == 0 {
