@@ -280,12 +280,12 @@ func TestRisks(t *testing.T) {
 	const expire = "<Expiration><Days>30</Days></Expiration>"
 	for rules, want := range map[string]string{
 		"": "",
-		rule("Enabled", "<Filter></Filter>", expire):                                                           "after 30 days",
-		rule("Enabled", "<Prefix>flot</Prefix>", expire):                                                       "after 30 days",
-		rule("Enabled", "<Filter><Prefix>flotilla/pieces/ab</Prefix></Filter>", expire):                        "after 30 days",
-		rule("Enabled", "", "<Expiration><Date>2030-01-02T00:00:00Z</Date></Expiration>"):                      "on 2030-01-02",
-		rule("Enabled", "", "<Transition><Days>3</Days><StorageClass>GLACIER</StorageClass></Transition>"):     "to GLACIER",
-		rule("Enabled", "", "<Transition><Days>3</Days><StorageClass>STANDARD_IA</StorageClass></Transition>"): "",
+		rule("Enabled", "<Filter></Filter>", expire):                                                                         "after 30 days",
+		rule("Enabled", "<Prefix>flot</Prefix>", expire):                                                                     "after 30 days",
+		rule("Enabled", "<Filter><Prefix>flotilla/pieces/ab</Prefix></Filter>", expire):                                      "after 30 days",
+		rule("Enabled", "", "<Expiration><Date>2030-01-02T00:00:00Z</Date></Expiration>"):                                    "on 2030-01-02",
+		rule("Enabled", "", "<Transition><Days>3</Days><StorageClass>GLACIER</StorageClass></Transition>"):                   "to GLACIER",
+		rule("Enabled", "", "<Transition><Days>3</Days><StorageClass>STANDARD_IA</StorageClass></Transition>"):               "",
 		rule("Disabled", "", expire):                                                                                         "",
 		rule("Enabled", "<Filter><Prefix>logs/</Prefix></Filter>", expire):                                                   "",
 		rule("Enabled", "<Filter><Prefix>flotilla/locks/</Prefix></Filter>", expire):                                         "",
