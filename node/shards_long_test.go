@@ -219,7 +219,7 @@ func (b *shardBench) calls(n int, call func(key string) error) {
 
 func (b *shardBench) scan(pattern string, want int64) {
 	found, it := int64(0), b.redis.Scan(b.ctx, 0, pattern, 100).Iterator()
-	for it.Next(b.ctx) {
+	for range it.Vals(b.ctx) {
 		found++
 	}
 	b.check(it.Err())

@@ -2,6 +2,7 @@ package node
 
 import (
 	"fmt"
+	"slices"
 	"sync"
 	"testing"
 
@@ -35,10 +36,7 @@ func TestScansOfManyShardsWhileTheyMove(t *testing.T) {
 			}
 		}
 		scanFrom := func(cursor uint64, found []string) []string {
-			for it := r.Scan(ctx, cursor, "", 70).Iterator(); it.Next(ctx); {
-				found = append(found, it.Val())
-			}
-			return found
+			return slices.AppendSeq(found, r.Scan(ctx, cursor, "", 70).Iterator().Vals(ctx))
 		}
 		var scans sync.WaitGroup
 		for i := range 4 {

@@ -177,11 +177,8 @@ func goRedisScan(t *testing.T, c *redis.Client) {
 	slices.Sort(want)
 	for _, count := range []int64{0, 7, 100, 100_000} {
 		for _, match := range []string{"scan:*", "s*[n]:*"} {
-			var got []string
 			iterator := c.Scan(ctx, 0, match, count).Iterator()
-			for iterator.Next(ctx) {
-				got = append(got, iterator.Val())
-			}
+			got := slices.Collect(iterator.Vals(ctx))
 			if err := iterator.Err(); err != nil {
 				t.Fatal(err)
 			}

@@ -353,9 +353,7 @@ func writeAndScan(ctx context.Context, client *redis.ClusterClient, wantMasters 
 		defer mu.Unlock()
 		masters++
 		scan := master.Scan(ctx, 0, "*", 20).Iterator()
-		for scan.Next(ctx) {
-			scannedKeys = append(scannedKeys, scan.Val())
-		}
+		scannedKeys = slices.AppendSeq(scannedKeys, scan.Vals(ctx))
 		return scan.Err()
 	})
 	slices.Sort(keys)

@@ -371,10 +371,8 @@ func TestImportOfLargeCollections(t *testing.T) {
 		}
 	}
 	fields := make(map[string]string)
-	for pairs := c.Redis(0).HScan(ctx, "hash", 0, "", 1000).Iterator(); pairs.Next(ctx); {
-		name := pairs.Val()
-		pairs.Next(ctx)
-		fields[name] = pairs.Val()
+	for pair := range slices.Chunk(slices.Collect(c.Redis(0).HScan(ctx, "hash", 0, "", 1000).Iterator().Vals(ctx)), 2) {
+		fields[pair[0]] = pair[1]
 	}
 	want := sourceClient.HGetAll(ctx, "hash").Val()
 	if len(want) != *importKeys/10 || !maps.Equal(fields, want) {

@@ -188,8 +188,8 @@ func pipelineAndScan(ctx context.Context, t *testing.T, a *redis.Client, clients
 	for i, client := range clients {
 		timesByKey := make(map[string]int)
 		iterator := client.Scan(ctx, 0, "scan:*", 500).Iterator()
-		for iterator.Next(ctx) {
-			timesByKey[iterator.Val()]++
+		for key := range iterator.Vals(ctx) {
+			timesByKey[key]++
 		}
 		if err := iterator.Err(); err != nil || len(timesByKey) != n {
 			t.Errorf("SCAN at node %d finds %d keys, %v; want %d", i+1, len(timesByKey), err, n)

@@ -136,11 +136,8 @@ func (c *mixedCluster) checkRedisListsKeys(node int) {
 	// A node gives up on a Redis command if an election takes long, so errors are retried. Wrong results are not.
 	wait.NoError(c.t, func() error {
 		listed, keysErr := rdb.Keys(ctx, "listed/*").Result()
-		var scanned []string
 		cursor := rdb.Scan(ctx, 0, "listed/*", 100).Iterator()
-		for cursor.Next(ctx) {
-			scanned = append(scanned, cursor.Val())
-		}
+		scanned := slices.Collect(cursor.Vals(ctx))
 		if err := errors.Join(keysErr, cursor.Err()); err != nil {
 			return err
 		}

@@ -179,6 +179,7 @@ func BenchmarkCompression(b *testing.B) {
 			return compressed.Len()
 		})
 		scratch := make([]byte, s2.MaxEncodedLen(length))
+		//lint:ignore SA1019 The design decision on compression compares with this format.
 		measure("S2", func() int { return len(s2.Encode(scratch, json)) })
 	}
 }
