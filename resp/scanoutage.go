@@ -2,6 +2,7 @@ package resp
 
 import (
 	"cmp"
+	"slices"
 	"strconv"
 	"time"
 
@@ -23,13 +24,13 @@ import (
 const scanWait = time.Second
 
 // isOutage reports whether a request for a shard has failed for a reason that may pass. Waiting does not bring back data
-// that is damaged, or that no group has.
+// that is damaged or lost, or that no group has.
 func isOutage(m *shardmap.Map, shard shardmap.ShardID, resp *flotillav1.Response, err error) bool {
 	kind := cmp.Or(refusals.Of(err), refusals.OfResponse(resp.GetRefusal(), resp.GetMessage()))
 	code := answerCode(resp, err)
 	// A read that travels with writes shares the fate of their session.
 	isTemporary := pipeline.IsRetryTimeout(code) || code == flotillav1.Code_SESSION_EXPIRED
-	if !isTemporary || kind == refusals.Damaged || m == nil {
+	if !isTemporary || kind == refusals.Damaged || m == nil || slices.Contains(m.LostShards, shard) {
 		return false
 	}
 	group, _ := m.Group(m.Shards[shard].Group)

@@ -26,6 +26,9 @@ type Map struct {
 	Level  uint32
 	Access Access
 	Holds  Holds
+	// LostShards lists the shards that their groups lack after a recovery, until an operator remakes them. It is sorted.
+	// Only nodes know it.
+	LostShards []ShardID
 
 	// The following fields are the cluster settings that nodes need. They are zero below feature level 4.
 

@@ -751,6 +751,8 @@ type ShardMap struct {
 	KeyspaceEvents string `protobuf:"bytes,19,opt,name=keyspace_events,json=keyspaceEvents,proto3" json:"keyspace_events,omitempty"`
 	// copy_min_rate is the setting copy-min-rate, in bytes per second. It is 0 if that is off, and below feature level 8.
 	CopyMinRate uint64 `protobuf:"varint,20,opt,name=copy_min_rate,json=copyMinRate,proto3" json:"copy_min_rate,omitempty"`
+	// lost_shards lists the shards that their groups lack after a recovery, in ascending order. It is only sent to nodes.
+	LostShards []uint32 `protobuf:"varint,21,rep,packed,name=lost_shards,json=lostShards,proto3" json:"lost_shards,omitempty"`
 	// holds is only sent to nodes. It is absent if nothing is paused, cancelled or held.
 	Holds         *CopyHolds `protobuf:"bytes,110,opt,name=holds,proto3" json:"holds,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -918,6 +920,13 @@ func (x *ShardMap) GetCopyMinRate() uint64 {
 		return x.CopyMinRate
 	}
 	return 0
+}
+
+func (x *ShardMap) GetLostShards() []uint32 {
+	if x != nil {
+		return x.LostShards
+	}
+	return nil
 }
 
 func (x *ShardMap) GetHolds() *CopyHolds {
@@ -7982,7 +7991,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"only_fresh\x18\x05 \x01(\bR\tonlyFresh\x12\x19\n" +
 	"\bany_hash\x18\x06 \x01(\bR\aanyHashB\x10\n" +
-	"\x0e_changes_since\"\xe8\x05\n" +
+	"\x0e_changes_since\"\x89\x06\n" +
 	"\bShardMap\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1a\n" +
@@ -8006,7 +8015,9 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\fcluster_name\x18\x11 \x01(\tR\vclusterName\x12(\n" +
 	"\x04hash\x18\x12 \x01(\x0e2\x14.flotilla.v1.KeyHashR\x04hash\x12'\n" +
 	"\x0fkeyspace_events\x18\x13 \x01(\tR\x0ekeyspaceEvents\x12\"\n" +
-	"\rcopy_min_rate\x18\x14 \x01(\x04R\vcopyMinRate\x12,\n" +
+	"\rcopy_min_rate\x18\x14 \x01(\x04R\vcopyMinRate\x12\x1f\n" +
+	"\vlost_shards\x18\x15 \x03(\rR\n" +
+	"lostShards\x12,\n" +
 	"\x05holds\x18n \x01(\v2\x16.flotilla.v1.CopyHoldsR\x05holds\"\xa2\x01\n" +
 	"\tMapChange\x12\x12\n" +
 	"\x04base\x18\x01 \x01(\x06R\x04base\x12\x16\n" +

@@ -12,10 +12,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// EncodeForNodes is like Encode, but includes the users and the holds. The result must not be sent to clients.
+// EncodeForNodes is like Encode, but includes the users, the holds and the lost shards. The result must not be sent to clients.
 func EncodeForNodes(m *shardmap.Map) *flotillav1.ShardMap {
 	message := Encode(m)
 	message.Holds = EncodeHolds(m.Holds)
+	for _, shard := range m.LostShards {
+		message.LostShards = append(message.LostShards, uint32(shard))
+	}
 	if m.Access.Revision != 0 {
 		message.Users = EncodeUsers(&m.Access)
 	}
@@ -47,7 +50,7 @@ func DecodeUsers(message *flotillav1.Users) shardmap.Access {
 	return a
 }
 
-// Encode returns m as a protobuf message, without the users and the holds.
+// Encode returns m as a protobuf message, without what only nodes get.
 func Encode(m *shardmap.Map) *flotillav1.ShardMap {
 	message := &flotillav1.ShardMap{ClusterId: m.ClusterID, Revision: m.Revision, ConfigNum: uint64(m.Config), Level: m.Level,
 		Replicas: m.GroupReplicas, CopyRate: m.CopyRate, CopyMinRate: m.CopyMinRate, VerifyEveryMs: uint64(m.VerifyEvery.Milliseconds()),
@@ -115,6 +118,9 @@ func decode(message *flotillav1.ShardMap) *shardmap.Map {
 		ClusterName:    message.GetClusterName(),
 		KeyspaceEvents: message.GetKeyspaceEvents(),
 		VerifyEvery:    time.Duration(min(message.GetVerifyEveryMs(), millisecondsMax)) * time.Millisecond,
+	}
+	for _, shard := range message.GetLostShards() {
+		m.LostShards = append(m.LostShards, shardmap.ShardID(shard))
 	}
 	for i, a := range message.GetShards() {
 		m.Shards[i] = shardmap.Assignment{Group: raft.GroupID(a.GetGroup()), Generation: shardmap.Generation(a.GetGeneration())}

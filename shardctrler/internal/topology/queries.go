@@ -2,6 +2,7 @@ package topology
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
@@ -273,6 +274,10 @@ func (s *State) Map() *shardmap.Map {
 	m.ClusterName, m.Hash = s.Policy.ClusterName, s.Policy.Hash
 	m.KeyspaceEvents = s.Policy.KeyspaceEvents
 	m.CopyMinRate = s.Policy.CopyMinRate
+	// A group that has yet to report may still have the shards.
+	if _, hasUnreported := s.Unreported(0); !hasUnreported {
+		m.LostShards = slices.Sorted(maps.Keys(MissingShards(s)))
+	}
 	for _, g := range s.Groups {
 		m.Groups = append(m.Groups, shardmap.Group{ID: g.ID, Members: g.Members, Preferred: FirstToAsk(s, g), Epoch: g.Epoch})
 	}
