@@ -50,6 +50,27 @@ func TestACertificateCannotEscapeToAUserWithoutAPassword(t *testing.T) {
 	})
 }
 
+// An adopted client has the rights of default, and may still send AUTH for that user.
+func TestACertificateMayBecomeDefaultIfThatGainsItNothing(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		n, _ := s.createWithFinder("")
+		as := func(name string) redisConn { return s.redis(n.Addresses().RESP, s.certOf(name)) }
+		s.change(setUser("adopted", "on ~* &* +@all"))
+		adopted := as("adopted")
+		s.expect(adopted, "AUTH default anything", "OK", "SET other x", "OK")
+		for _, name := range []string{"app", "off", "stranger"} {
+			s.expect(as(name), "AUTH default anything", "WRONGPASS")
+		}
+		s.change(setUser("adopted", "-flushall"))
+		s.expect(adopted, "SET other y", replyClosed)
+
+		s.change(setUser("default", "-flushall"))
+		s.expect(as("adopted"), "AUTH default anything", "OK", "SET other y", "OK", "FLUSHALL", "NOPERM")
+		s.expect(as("app"), "AUTH default anything", "WRONGPASS")
+	})
+}
+
 func TestClientsLoseTheirConnectionsWithTheirTrust(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)

@@ -29,6 +29,9 @@ func (c *conn) accepts(t *access.Table, u *access.User, creds credentials) bool 
 	case u.NoPass && u.Name == access.Default && t.NamesNode(c.certificate()):
 		// A node's certificate can have no user, and enforcing rights takes nothing from it.
 		return true
+	case u.NoPass && !c.server.passwords.AreRequiredFor(u) && t.UserOfCertificate(c.certificate()) != nil:
+		// The client gains nothing. Enforcing rights locks an unchanged "default" only for certificates without a user.
+		return true
 	}
 	return c.server.passwords.Accepts(t, u, creds.password)
 }
@@ -44,7 +47,7 @@ func (c *conn) isConfinedByCertificate(t *access.Table, u *access.User) bool {
 	if own.Name == u.Name {
 		return false
 	}
-	return !own.On || !own.Unrestricted()
+	return !own.HasRightsOf(u)
 }
 
 // certificate returns the client's certificate, or nil if it presented none.

@@ -367,7 +367,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-nopass-frees-a-certificate",
 			breaks:  "a restricted certificate cannot become a user without a password",
-			changes: in("resp/review.go", "return !own.On || !own.Unrestricted()", "return false"),
+			changes: in("resp/review.go", "return !own.HasRightsOf(u)", "return false"),
 			killers: by(node, "TestACertificateCannotEscapeToAUserWithoutAPassword"),
 		},
 		{

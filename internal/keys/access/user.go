@@ -118,6 +118,12 @@ func CheckCertificateName(name string) error {
 // Unrestricted reports whether the user may do everything, so that nothing has to be checked.
 func (u *User) Unrestricted() bool { return u.unrestricted }
 
+// HasRightsOf reports whether u is on, and certainly may do all that another user's rules allow.
+func (u *User) HasRightsOf(other *User) bool {
+	isSame := func(a, b Selector) bool { return slices.Equal(a.rules(), b.rules()) }
+	return u.On && (u.unrestricted || slices.EqualFunc(u.Selectors, other.Selectors, isSame))
+}
+
 // Parse parses rules that Edit has returned. It skips unknown commands, which may come from a newer release. If any
 // other rule is invalid, it returns a user without rights.
 func Parse(name, storedRules string) *User {
