@@ -194,6 +194,10 @@ func TestInitMakesNoUserForANode(t *testing.T) {
 				t.Errorf("init with the client certificate %q: %v", name, err)
 			}
 		}
+		elsewhere := s.dial(first, s.withCerts(s.ca.Node(t, "app.svc")))
+		if _, err := v1.NewClusterClient(elsewhere).Init(t.Context(), request); status.Code(err) != codes.InvalidArgument {
+			t.Fatalf("init with the common name of the node and another host: %v", err)
+		}
 		asNode := s.dial(first, s.withCerts(s.ca.Node(t, hostOf(first))))
 		succeed(v1.NewClusterClient(asNode).Init(t.Context(), request))(t)
 		second := s.add()

@@ -95,6 +95,9 @@ func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topolo
 			}
 		}
 		return topology.DeleteUsers{Names: existing}, nil
+	case *flotillav1.ChangeAccessRequest_AddFormerUsers:
+		command := topology.AddFormerUsers{Digests: change.AddFormerUsers.GetDigests()}
+		return command, command.Check(s)
 	case *flotillav1.ChangeAccessRequest_Enforce:
 		return topology.SetEnforced{On: change.Enforce}, nil
 	case *flotillav1.ChangeAccessRequest_Restore:

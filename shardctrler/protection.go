@@ -33,9 +33,10 @@ func newUser(name string, rules []string) (topology.PutUser, error) {
 	return topology.PutUser{Name: name, Rules: stored, RedactedRules: redactRules(stored)}, err
 }
 
-// firstProtection returns the protection of a new cluster, whose first node has the given names. The certificate is that
-// of the caller of Init, or nil. The warning is set if that caller gets no rights.
-func firstProtection(names []string, caller *x509.Certificate) (p topology.Protection, warning string, err error) {
+// firstProtection returns the protection of the cluster that this node creates. The certificate is that of the caller of
+// Init, or nil. The warning is set if that caller gets no rights.
+func firstProtection(o *Options, caller *x509.Certificate) (p topology.Protection, warning string, err error) {
+	names := o.CertificateNames()
 	for _, name := range names {
 		p.Nodes = append(p.Nodes, shardmap.NodeCertificate{Node: 1, Name: name})
 	}
@@ -44,14 +45,14 @@ func firstProtection(names []string, caller *x509.Certificate) (p topology.Prote
 	}
 	name := caller.Subject.CommonName
 	switch isServer, isNodeName := access.IsServerCertificate(caller), slices.Contains(names, name); {
-	case isServer && isNodeName:
+	case isServer && isNodeName && namesKnownHost(o, caller):
 		return p, "", nil
-	case isServer:
+	case isServer && !isNodeName:
 		return p, fmt.Sprintf("your certificate is valid for a server, so it gets no user. Unless it is a node's, run with a node's "+
 			"certificate: flotilla user set %q 'on ~* &* +@all'", name), nil
 	case isNodeName:
 		return p, "", topology.Invalidf("your certificate has the common name %q of the node's certificate, so it could get no user: "+
-			"run init with a certificate that has another one", name)
+			"run init with the node's own certificate, or with one that has another common name", name)
 	}
 	u, err := newUser(name, allRights)
 	if err != nil {
@@ -59,6 +60,12 @@ func firstProtection(names []string, caller *x509.Certificate) (p topology.Prote
 	}
 	p.Users = append(p.Users, u)
 	return p, "", nil
+}
+
+// namesKnownHost reports whether a certificate is valid for the host of this node, or of one that it knows.
+func namesKnownHost(o *Options, certificate *x509.Certificate) bool {
+	isNamed := func(p Peer) bool { return certificate.VerifyHostname(access.HostIn(p.Addr)) == nil }
+	return isNamed(Peer{Addr: o.Registration.Addr}) || slices.ContainsFunc(o.Peers.Peers(), isNamed)
 }
 
 // accessReview says what raising a cluster to feature level 9 does to its clients.
@@ -87,6 +94,7 @@ func reviewAccess(s *topology.State, nodes []*surveyedNode, o UpgradeOrder) (r a
 		r.reviewWithoutTLS(seen, o)
 	} else {
 		deletions := topology.Deletions(s)
+		seen = slices.DeleteFunc(seen, func(c *flotillav1.SeenClient) bool { return c.MayBeNode && nodeNames[string(c.Name)] })
 		for _, c := range certificatesOf(seen) {
 			c.hasNodeName = nodeNames[c.name]
 			c.deletedAt, c.wasDeleted = deletions[c.name]
@@ -129,9 +137,9 @@ type seenCertificate struct {
 	latest *flotillav1.SeenClient
 	// usesGRPC and usesRedis say at which ports it was seen.
 	usesGRPC, usesRedis bool
-	// Both isServer and isClientOnly are false if only an earlier release has seen it.
-	isServer, isClientOnly bool
-	hasNodeName            bool
+	// isServer is false if only an earlier release has seen it.
+	isServer    bool
+	hasNodeName bool
 	// wasDeleted is true if it had a user until deletedAt, in Unix milliseconds.
 	wasDeleted bool
 	deletedAt  int64
@@ -152,7 +160,6 @@ func certificatesOf(seen []*flotillav1.SeenClient) (all []*seenCertificate) {
 		c.usesRedis = c.usesRedis || client.Door == "redis"
 		c.usesGRPC = c.usesGRPC || client.Door != "redis"
 		c.isServer = c.isServer || client.GetIsServer()
-		c.isClientOnly = c.isClientOnly || (client.IsServer != nil && !*client.IsServer)
 	}
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
 		all = append(all, byName[name])
@@ -168,9 +175,8 @@ func lastSeen(c *flotillav1.SeenClient) string {
 // reviewCertificate adopts a client, lets it be locked out, or makes it an obstacle.
 func (r *accessReview) reviewCertificate(s *topology.State, c *seenCertificate, o UpgradeOrder) {
 	_, hasUser := s.User(c.name)
-	isNode := c.hasNodeName && !c.isClientOnly
 	isGone := c.wasDeleted && c.latest.LastMs <= c.deletedAt
-	if isNode || isGone || (hasUser && c.name != access.Default) {
+	if isGone || (hasUser && c.name != access.Default) {
 		return
 	}
 	client := fmt.Sprintf("the client %q (%s)", c.name, lastSeen(c.latest))
@@ -198,7 +204,8 @@ func (c *seenCertificate) adoption(s *topology.State) (u topology.PutUser, remed
 	rules := allRights
 	switch {
 	case c.hasNodeName:
-		return u, "its certificate has the common name of a node's, so it can get no user. Give it another certificate, and then pass --force"
+		return u, "its certificate has the common name of a node's, so it can get no user. Give it another certificate. " +
+			"Then pass --force, with a certificate that has another common name too"
 	case c.wasDeleted:
 		return u, "its user was deleted, but it still connects. Create the user again, or lock it out with --adopt-clients or --force"
 	case c.isServer:

@@ -54,7 +54,7 @@ func (c *Controller) createCluster(ctx context.Context, r *flotillav1.InitReques
 	if err != nil {
 		return nil, err
 	}
-	protection, rightsWarning, err := firstProtection(c.options.CertificateNames(), access.CertificateOf(access.CallerOf(ctx)))
+	protection, rightsWarning, err := firstProtection(&c.options, access.CertificateOf(access.CallerOf(ctx)))
 	if err != nil {
 		return nil, err
 	}

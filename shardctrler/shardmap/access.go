@@ -50,6 +50,24 @@ func (c *Certificates) NamesOf(node raft.NodeID) (names []string) {
 	return names
 }
 
+// UnknownFormerUsers returns those of another cluster's former users that are neither former users nor nodes here.
+func (c *Certificates) UnknownFormerUsers(digests []uint64) (unknown []uint64) {
+	isKnown := make(map[uint64]bool)
+	for _, digest := range c.FormerUsers {
+		isKnown[digest] = true
+	}
+	for _, n := range c.Nodes {
+		isKnown[NameDigest(n.Name)] = true
+	}
+	for _, digest := range digests {
+		if !isKnown[digest] {
+			isKnown[digest] = true
+			unknown = append(unknown, digest)
+		}
+	}
+	return unknown
+}
+
 // NameDigest returns the form in which the name of a deleted user is kept. It is stored, so it must not change.
 func NameDigest(name string) uint64 {
 	sum := sha256.Sum256([]byte(name))

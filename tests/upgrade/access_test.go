@@ -238,6 +238,22 @@ func TestAccessWithTLSAndNoUsers(t *testing.T) {
 	r.expect("get k", nil, 0, "v")
 }
 
+// TestAccessWithOneCommonName has a client whose certificate differs from that of a node only in its host.
+func TestAccessWithOneCommonName(t *testing.T) {
+	r := beginAccessRoll(t, tlstest.NewCA(t, "ca"), 1)
+	ofApp := r.flagsOf(r.ca.NodeWith(t, func(c *x509.Certificate) { c.Subject.CommonName = "n1" }, "app.svc"))
+	r.expect("user set ops on ~* &* +@all", nil, 0)
+	r.expect("put k v", ofApp, 0)
+	r.replace(0, r.current)
+	r.waitHealthy()
+	r.expect("get k", r.flagsOf(r.serverCertificate("n1")), 0)
+
+	const client = `the client "n1"`
+	r.expectRefusedFinish(nil, client)
+	r.expectRefusedFinish(append(ofApp, "--adopt-clients", "--force"), client)
+	r.expect("upgrade finish --force", nil, 0, client, "is now refused")
+}
+
 func TestAccessWithUsersThatAreNotEnforced(t *testing.T) {
 	r := beginAccessRoll(t, tlstest.NewCA(t, "ca"), 3)
 	for _, user := range []string{"ops on ~* &* +@all", "app on ~app:* +@all >secret", "default resetkeys ~redis-*", "left on ~* +@all", "fired on ~* +@all",

@@ -95,6 +95,7 @@ type ChangeAccessRequest struct {
 	//	*ChangeAccessRequest_Enforce
 	//	*ChangeAccessRequest_Restore
 	//	*ChangeAccessRequest_MissingRights
+	//	*ChangeAccessRequest_AddFormerUsers
 	Change isChangeAccessRequest_Change `protobuf_oneof:"change"`
 	// confirm waits up to a second for the change to take effect at all nodes.
 	Confirm       bool `protobuf:"varint,5,opt,name=confirm,proto3" json:"confirm,omitempty"`
@@ -184,6 +185,15 @@ func (x *ChangeAccessRequest) GetMissingRights() *MissingRights {
 	return nil
 }
 
+func (x *ChangeAccessRequest) GetAddFormerUsers() *FormerUsers {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeAccessRequest_AddFormerUsers); ok {
+			return x.AddFormerUsers
+		}
+	}
+	return nil
+}
+
 func (x *ChangeAccessRequest) GetConfirm() bool {
 	if x != nil {
 		return x.Confirm
@@ -218,6 +228,11 @@ type ChangeAccessRequest_MissingRights struct {
 	MissingRights *MissingRights `protobuf:"bytes,6,opt,name=missing_rights,json=missingRights,proto3,oneof"`
 }
 
+type ChangeAccessRequest_AddFormerUsers struct {
+	// add_former_users needs feature level 9.
+	AddFormerUsers *FormerUsers `protobuf:"bytes,7,opt,name=add_former_users,json=addFormerUsers,proto3,oneof"`
+}
+
 func (*ChangeAccessRequest_SetUser) isChangeAccessRequest_Change() {}
 
 func (*ChangeAccessRequest_DeleteUsers) isChangeAccessRequest_Change() {}
@@ -227,6 +242,8 @@ func (*ChangeAccessRequest_Enforce) isChangeAccessRequest_Change() {}
 func (*ChangeAccessRequest_Restore) isChangeAccessRequest_Change() {}
 
 func (*ChangeAccessRequest_MissingRights) isChangeAccessRequest_Change() {}
+
+func (*ChangeAccessRequest_AddFormerUsers) isChangeAccessRequest_Change() {}
 
 // RestoreNote records an event that names the user of a restore. It changes nothing else.
 type RestoreNote struct {
@@ -466,6 +483,51 @@ func (x *DeleteUsers) GetNames() [][]byte {
 	return nil
 }
 
+// FormerUsers names users that another cluster has deleted, as Users.former_users does. No node may take such a name.
+type FormerUsers struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Digests       []uint64               `protobuf:"fixed64,1,rep,packed,name=digests,proto3" json:"digests,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FormerUsers) Reset() {
+	*x = FormerUsers{}
+	mi := &file_flotilla_v1_access_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FormerUsers) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FormerUsers) ProtoMessage() {}
+
+func (x *FormerUsers) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_access_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FormerUsers.ProtoReflect.Descriptor instead.
+func (*FormerUsers) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *FormerUsers) GetDigests() []uint64 {
+	if x != nil {
+		return x.Digests
+	}
+	return nil
+}
+
 type ChangeAccessResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// revision is the revision of the first shard map that has the change.
@@ -480,7 +542,7 @@ type ChangeAccessResponse struct {
 
 func (x *ChangeAccessResponse) Reset() {
 	*x = ChangeAccessResponse{}
-	mi := &file_flotilla_v1_access_proto_msgTypes[6]
+	mi := &file_flotilla_v1_access_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -492,7 +554,7 @@ func (x *ChangeAccessResponse) String() string {
 func (*ChangeAccessResponse) ProtoMessage() {}
 
 func (x *ChangeAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_access_proto_msgTypes[6]
+	mi := &file_flotilla_v1_access_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -505,7 +567,7 @@ func (x *ChangeAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAccessResponse.ProtoReflect.Descriptor instead.
 func (*ChangeAccessResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{6}
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ChangeAccessResponse) GetRevision() uint64 {
@@ -543,7 +605,7 @@ type GetAccessRecordRequest struct {
 
 func (x *GetAccessRecordRequest) Reset() {
 	*x = GetAccessRecordRequest{}
-	mi := &file_flotilla_v1_access_proto_msgTypes[7]
+	mi := &file_flotilla_v1_access_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -555,7 +617,7 @@ func (x *GetAccessRecordRequest) String() string {
 func (*GetAccessRecordRequest) ProtoMessage() {}
 
 func (x *GetAccessRecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_access_proto_msgTypes[7]
+	mi := &file_flotilla_v1_access_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -568,7 +630,7 @@ func (x *GetAccessRecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAccessRecordRequest.ProtoReflect.Descriptor instead.
 func (*GetAccessRecordRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{7}
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *GetAccessRecordRequest) GetClients() bool {
@@ -616,7 +678,7 @@ type AccessRecord struct {
 
 func (x *AccessRecord) Reset() {
 	*x = AccessRecord{}
-	mi := &file_flotilla_v1_access_proto_msgTypes[8]
+	mi := &file_flotilla_v1_access_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -628,7 +690,7 @@ func (x *AccessRecord) String() string {
 func (*AccessRecord) ProtoMessage() {}
 
 func (x *AccessRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_access_proto_msgTypes[8]
+	mi := &file_flotilla_v1_access_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -641,7 +703,7 @@ func (x *AccessRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessRecord.ProtoReflect.Descriptor instead.
 func (*AccessRecord) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{8}
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *AccessRecord) GetEnforced() bool {
@@ -728,7 +790,7 @@ type Refusal struct {
 
 func (x *Refusal) Reset() {
 	*x = Refusal{}
-	mi := &file_flotilla_v1_access_proto_msgTypes[9]
+	mi := &file_flotilla_v1_access_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -740,7 +802,7 @@ func (x *Refusal) String() string {
 func (*Refusal) ProtoMessage() {}
 
 func (x *Refusal) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_access_proto_msgTypes[9]
+	mi := &file_flotilla_v1_access_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -753,7 +815,7 @@ func (x *Refusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refusal.ProtoReflect.Descriptor instead.
 func (*Refusal) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{9}
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Refusal) GetCount() uint64 {
@@ -829,14 +891,16 @@ type SeenClient struct {
 	Problem string `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`
 	// is_server is true if the client's certificate is also valid for a server. It is absent if release 0.8.0 or
 	// an earlier one has recorded the client.
-	IsServer      *bool `protobuf:"varint,7,opt,name=is_server,json=isServer,proto3,oneof" json:"is_server,omitempty"`
+	IsServer *bool `protobuf:"varint,7,opt,name=is_server,json=isServer,proto3,oneof" json:"is_server,omitempty"`
+	// may_be_node is true if the client needs no user, provided that a node has its common name.
+	MayBeNode     bool `protobuf:"varint,8,opt,name=may_be_node,json=mayBeNode,proto3" json:"may_be_node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SeenClient) Reset() {
 	*x = SeenClient{}
-	mi := &file_flotilla_v1_access_proto_msgTypes[10]
+	mi := &file_flotilla_v1_access_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -848,7 +912,7 @@ func (x *SeenClient) String() string {
 func (*SeenClient) ProtoMessage() {}
 
 func (x *SeenClient) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_access_proto_msgTypes[10]
+	mi := &file_flotilla_v1_access_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -861,7 +925,7 @@ func (x *SeenClient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SeenClient.ProtoReflect.Descriptor instead.
 func (*SeenClient) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{10}
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *SeenClient) GetDoor() string {
@@ -913,6 +977,13 @@ func (x *SeenClient) GetIsServer() bool {
 	return false
 }
 
+func (x *SeenClient) GetMayBeNode() bool {
+	if x != nil {
+		return x.MayBeNode
+	}
+	return false
+}
+
 var File_flotilla_v1_access_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_access_proto_rawDesc = "" +
@@ -921,13 +992,14 @@ const file_flotilla_v1_access_proto_rawDesc = "" +
 	"\x0fGetUsersRequest\x12\x16\n" +
 	"\x06latest\x18\x01 \x01(\bR\x06latest\x12%\n" +
 	"\x0eawait_revision\x18\x02 \x01(\x04R\rawaitRevision\x12\x16\n" +
-	"\x06limits\x18\x03 \x01(\bR\x06limits\"\xc2\x02\n" +
+	"\x06limits\x18\x03 \x01(\bR\x06limits\"\x88\x03\n" +
 	"\x13ChangeAccessRequest\x121\n" +
 	"\bset_user\x18\x01 \x01(\v2\x14.flotilla.v1.SetUserH\x00R\asetUser\x12=\n" +
 	"\fdelete_users\x18\x02 \x01(\v2\x18.flotilla.v1.DeleteUsersH\x00R\vdeleteUsers\x12\x1a\n" +
 	"\aenforce\x18\x03 \x01(\bH\x00R\aenforce\x124\n" +
 	"\arestore\x18\x04 \x01(\v2\x18.flotilla.v1.RestoreNoteH\x00R\arestore\x12C\n" +
-	"\x0emissing_rights\x18\x06 \x01(\v2\x1a.flotilla.v1.MissingRightsH\x00R\rmissingRights\x12\x18\n" +
+	"\x0emissing_rights\x18\x06 \x01(\v2\x1a.flotilla.v1.MissingRightsH\x00R\rmissingRights\x12D\n" +
+	"\x10add_former_users\x18\a \x01(\v2\x18.flotilla.v1.FormerUsersH\x00R\x0eaddFormerUsers\x12\x18\n" +
 	"\aconfirm\x18\x05 \x01(\bR\aconfirmB\b\n" +
 	"\x06change\"\xa4\x01\n" +
 	"\vRestoreNote\x12\x16\n" +
@@ -943,7 +1015,9 @@ const file_flotilla_v1_access_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x14\n" +
 	"\x05rules\x18\x02 \x03(\fR\x05rules\"#\n" +
 	"\vDeleteUsers\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\fR\x05names\"y\n" +
+	"\x05names\x18\x01 \x03(\fR\x05names\"'\n" +
+	"\vFormerUsers\x12\x18\n" +
+	"\adigests\x18\x01 \x03(\x06R\adigests\"y\n" +
 	"\x14ChangeAccessResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x18\n" +
 	"\adeleted\x18\x02 \x01(\rR\adeleted\x12+\n" +
@@ -970,7 +1044,7 @@ const file_flotilla_v1_access_proto_rawDesc = "" +
 	"\x04user\x18\x05 \x01(\fR\x04user\x12\x17\n" +
 	"\alast_ns\x18\x06 \x01(\x03R\x06lastNs\x12\x16\n" +
 	"\x06client\x18\a \x01(\fR\x06client\x12\x12\n" +
-	"\x04node\x18\b \x01(\tR\x04node\"\xc1\x01\n" +
+	"\x04node\x18\b \x01(\tR\x04node\"\xe1\x01\n" +
 	"\n" +
 	"SeenClient\x12\x12\n" +
 	"\x04door\x18\x01 \x01(\tR\x04door\x12\x12\n" +
@@ -979,7 +1053,8 @@ const file_flotilla_v1_access_proto_rawDesc = "" +
 	"\x05needs\x18\x04 \x03(\tR\x05needs\x12\x17\n" +
 	"\alast_ms\x18\x05 \x01(\x03R\x06lastMs\x12\x18\n" +
 	"\aproblem\x18\x06 \x01(\tR\aproblem\x12 \n" +
-	"\tis_server\x18\a \x01(\bH\x00R\bisServer\x88\x01\x01B\f\n" +
+	"\tis_server\x18\a \x01(\bH\x00R\bisServer\x88\x01\x01\x12\x1e\n" +
+	"\vmay_be_node\x18\b \x01(\bR\tmayBeNodeB\f\n" +
 	"\n" +
 	"_is_server2\xee\x01\n" +
 	"\x06Access\x12<\n" +
@@ -999,7 +1074,7 @@ func file_flotilla_v1_access_proto_rawDescGZIP() []byte {
 	return file_flotilla_v1_access_proto_rawDescData
 }
 
-var file_flotilla_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_flotilla_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_flotilla_v1_access_proto_goTypes = []any{
 	(*GetUsersRequest)(nil),        // 0: flotilla.v1.GetUsersRequest
 	(*ChangeAccessRequest)(nil),    // 1: flotilla.v1.ChangeAccessRequest
@@ -1007,33 +1082,35 @@ var file_flotilla_v1_access_proto_goTypes = []any{
 	(*MissingRights)(nil),          // 3: flotilla.v1.MissingRights
 	(*SetUser)(nil),                // 4: flotilla.v1.SetUser
 	(*DeleteUsers)(nil),            // 5: flotilla.v1.DeleteUsers
-	(*ChangeAccessResponse)(nil),   // 6: flotilla.v1.ChangeAccessResponse
-	(*GetAccessRecordRequest)(nil), // 7: flotilla.v1.GetAccessRecordRequest
-	(*AccessRecord)(nil),           // 8: flotilla.v1.AccessRecord
-	(*Refusal)(nil),                // 9: flotilla.v1.Refusal
-	(*SeenClient)(nil),             // 10: flotilla.v1.SeenClient
-	(Closure_Reason)(0),            // 11: flotilla.v1.Closure.Reason
-	(*Users)(nil),                  // 12: flotilla.v1.Users
+	(*FormerUsers)(nil),            // 6: flotilla.v1.FormerUsers
+	(*ChangeAccessResponse)(nil),   // 7: flotilla.v1.ChangeAccessResponse
+	(*GetAccessRecordRequest)(nil), // 8: flotilla.v1.GetAccessRecordRequest
+	(*AccessRecord)(nil),           // 9: flotilla.v1.AccessRecord
+	(*Refusal)(nil),                // 10: flotilla.v1.Refusal
+	(*SeenClient)(nil),             // 11: flotilla.v1.SeenClient
+	(Closure_Reason)(0),            // 12: flotilla.v1.Closure.Reason
+	(*Users)(nil),                  // 13: flotilla.v1.Users
 }
 var file_flotilla_v1_access_proto_depIdxs = []int32{
 	4,  // 0: flotilla.v1.ChangeAccessRequest.set_user:type_name -> flotilla.v1.SetUser
 	5,  // 1: flotilla.v1.ChangeAccessRequest.delete_users:type_name -> flotilla.v1.DeleteUsers
 	2,  // 2: flotilla.v1.ChangeAccessRequest.restore:type_name -> flotilla.v1.RestoreNote
 	3,  // 3: flotilla.v1.ChangeAccessRequest.missing_rights:type_name -> flotilla.v1.MissingRights
-	11, // 4: flotilla.v1.RestoreNote.reason:type_name -> flotilla.v1.Closure.Reason
-	9,  // 5: flotilla.v1.AccessRecord.refusals:type_name -> flotilla.v1.Refusal
-	10, // 6: flotilla.v1.AccessRecord.clients:type_name -> flotilla.v1.SeenClient
-	0,  // 7: flotilla.v1.Access.GetUsers:input_type -> flotilla.v1.GetUsersRequest
-	1,  // 8: flotilla.v1.Access.ChangeAccess:input_type -> flotilla.v1.ChangeAccessRequest
-	7,  // 9: flotilla.v1.Access.GetAccessRecord:input_type -> flotilla.v1.GetAccessRecordRequest
-	12, // 10: flotilla.v1.Access.GetUsers:output_type -> flotilla.v1.Users
-	6,  // 11: flotilla.v1.Access.ChangeAccess:output_type -> flotilla.v1.ChangeAccessResponse
-	8,  // 12: flotilla.v1.Access.GetAccessRecord:output_type -> flotilla.v1.AccessRecord
-	10, // [10:13] is the sub-list for method output_type
-	7,  // [7:10] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	6,  // 4: flotilla.v1.ChangeAccessRequest.add_former_users:type_name -> flotilla.v1.FormerUsers
+	12, // 5: flotilla.v1.RestoreNote.reason:type_name -> flotilla.v1.Closure.Reason
+	10, // 6: flotilla.v1.AccessRecord.refusals:type_name -> flotilla.v1.Refusal
+	11, // 7: flotilla.v1.AccessRecord.clients:type_name -> flotilla.v1.SeenClient
+	0,  // 8: flotilla.v1.Access.GetUsers:input_type -> flotilla.v1.GetUsersRequest
+	1,  // 9: flotilla.v1.Access.ChangeAccess:input_type -> flotilla.v1.ChangeAccessRequest
+	8,  // 10: flotilla.v1.Access.GetAccessRecord:input_type -> flotilla.v1.GetAccessRecordRequest
+	13, // 11: flotilla.v1.Access.GetUsers:output_type -> flotilla.v1.Users
+	7,  // 12: flotilla.v1.Access.ChangeAccess:output_type -> flotilla.v1.ChangeAccessResponse
+	9,  // 13: flotilla.v1.Access.GetAccessRecord:output_type -> flotilla.v1.AccessRecord
+	11, // [11:14] is the sub-list for method output_type
+	8,  // [8:11] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_access_proto_init() }
@@ -1049,15 +1126,16 @@ func file_flotilla_v1_access_proto_init() {
 		(*ChangeAccessRequest_Enforce)(nil),
 		(*ChangeAccessRequest_Restore)(nil),
 		(*ChangeAccessRequest_MissingRights)(nil),
+		(*ChangeAccessRequest_AddFormerUsers)(nil),
 	}
-	file_flotilla_v1_access_proto_msgTypes[10].OneofWrappers = []any{}
+	file_flotilla_v1_access_proto_msgTypes[11].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_access_proto_rawDesc), len(file_flotilla_v1_access_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

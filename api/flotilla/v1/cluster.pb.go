@@ -1025,7 +1025,7 @@ type Users struct {
 	// enforced is true if every certificate must belong to a node or a user.
 	Enforced bool    `protobuf:"varint,2,opt,name=enforced,proto3" json:"enforced,omitempty"`
 	Users    []*User `protobuf:"bytes,3,rep,name=users,proto3" json:"users,omitempty"`
-	// node_certificates and former_users are only set in the maps for nodes, from feature level 9 on.
+	// node_certificates and former_users are set from feature level 9 on.
 	NodeCertificates []*NodeCertificate `protobuf:"bytes,4,rep,name=node_certificates,json=nodeCertificates,proto3" json:"node_certificates,omitempty"`
 	// former_users has digests of the names of deleted users.
 	FormerUsers   []uint64 `protobuf:"fixed64,5,rep,packed,name=former_users,json=formerUsers,proto3" json:"former_users,omitempty"`

@@ -21,6 +21,8 @@ type Table struct {
 	Enforced bool
 	// Provisional is true if the node has no shard map yet, and therefore does not know the users.
 	Provisional bool
+	// Certificates has the names of the nodes and of the deleted users. It is empty below feature level 9.
+	Certificates shardmap.Certificates
 
 	byName map[string]*User
 	// rulesByName maps each user's name to the text of its rules.
@@ -28,10 +30,8 @@ type Table struct {
 	// suspended overrides the restricted users in byName with copies that have no rights. It is nil unless rights are
 	// suspended; see Users.Suspend.
 	suspended map[string]*User
-	// nodeNames has the common names of the nodes' certificates, and formerUsers the digests of deleted users. Both are
-	// empty below feature level 9.
-	nodeNames   map[string]bool
-	formerUsers []uint64
+	// nodeNames has the names in Certificates.Nodes.
+	nodeNames map[string]bool
 	// replaced is closed when the node has a newer table.
 	replaced chan struct{}
 }
@@ -69,7 +69,7 @@ func (t *Table) NamesNode(certificate *x509.Certificate) bool {
 
 // WasUser reports whether a user with this name has been deleted.
 func (t *Table) WasUser(name string) bool {
-	return slices.Contains(t.formerUsers, shardmap.NameDigest(name))
+	return slices.Contains(t.Certificates.FormerUsers, shardmap.NameDigest(name))
 }
 
 // UserOrNobody is like User, but returns a user without rights instead of nil.
@@ -213,7 +213,7 @@ func (us *Users) Held() <-chan struct{} { return us.holdEnded }
 
 func newTable(a shardmap.Access, oldTable *Table) *Table {
 	t := &Table{Revision: a.Revision, Enforced: a.Enforced, byName: make(map[string]*User, len(a.Users)+1), rulesByName: make(map[string]string, len(a.Users)+1),
-		nodeNames: make(map[string]bool), formerUsers: a.FormerUsers, replaced: make(chan struct{})}
+		nodeNames: make(map[string]bool), Certificates: a.Certificates, replaced: make(chan struct{})}
 	for _, n := range a.Nodes {
 		t.nodeNames[n.Name] = true
 	}

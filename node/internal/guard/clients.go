@@ -36,6 +36,8 @@ const (
 	useUnknown certificateUse = iota
 	useClient
 	useServer
+	// useNodeHost is a server certificate that names the host of a node.
+	useNodeHost
 )
 
 // clientKey identifies a client. Door is the port that it uses: portGRPC or portRedis.
@@ -112,7 +114,7 @@ type clientsRecord struct {
 // clients for some that enforcing rights would refuse.
 type storedClients struct {
 	clientsRecord
-	Lenient clientsRecord
+	Lenient []client
 }
 
 // takeChanged reports whether the list has changed since the last call.
@@ -124,9 +126,8 @@ func (l *clientList) takeChanged() bool {
 	return changed
 }
 
-func (l *clientList) load(r clientsRecord) {
-	l.since = r.Since
-	for _, c := range r.Clients[:min(len(r.Clients), clientsMax)] {
+func (l *clientList) load(all []client) {
+	for _, c := range all[:min(len(all), clientsMax)] {
 		l.byKey[c.clientKey] = c
 	}
 }
@@ -150,7 +151,7 @@ func (g *Guard) EncodeClients() []byte {
 		return nil
 	}
 	// Marshal cannot fail for these field types.
-	encoded, _ := json.Marshal(storedClients{g.clients.snapshot(), g.lenient.snapshot()})
+	encoded, _ := json.Marshal(storedClients{g.clients.snapshot(), g.lenient.snapshot().Clients})
 	return encoded
 }
 
@@ -160,15 +161,29 @@ func (g *Guard) DecodeClients(encoded []byte) error {
 	if err := json.Unmarshal(encoded, &r); err != nil {
 		return err
 	}
-	g.clients.load(r.clientsRecord)
+	g.clients.since = r.Since
+	g.clients.load(r.Clients)
 	g.lenient.load(r.Lenient)
 	return nil
 }
 
+// mayBeNode reports whether the client needs no user, provided that a node has its common name.
+func (c *client) mayBeNode() bool {
+	switch {
+	case c.Door == portRedis:
+		// This port does not look at the hosts of a certificate.
+		return c.Use != useClient
+	case c.Use == useUnknown:
+		// Release 0.8.0 records the certificate of a node only for init, because it knows no hosts before that.
+		return slices.Equal(c.Needs, []permission{needChange})
+	}
+	return c.Use == useNodeHost
+}
+
 func (c *client) toWire() *flotillav1.SeenClient {
-	w := &flotillav1.SeenClient{Door: c.Door, Name: []byte(c.Name), Host: c.Host, LastMs: c.Last.UnixMilli()}
+	w := &flotillav1.SeenClient{Door: c.Door, Name: []byte(c.Name), Host: c.Host, LastMs: c.Last.UnixMilli(), MayBeNode: c.mayBeNode()}
 	if c.Use != useUnknown {
-		w.IsServer = new(c.Use == useServer)
+		w.IsServer = new(c.Use != useClient)
 	}
 	for _, n := range c.Needs {
 		w.Needs = append(w.Needs, string(n))
@@ -185,7 +200,7 @@ func problemOf(t *access.Table, c *flotillav1.SeenClient) string {
 		u = nil
 	}
 	switch {
-	case t.IsNodeName(string(c.Name)) && (c.IsServer == nil || *c.IsServer):
+	case c.MayBeNode && t.IsNodeName(string(c.Name)):
 		return ""
 	case u == nil && c.Door == portRedis && defaultUser.Revision != 0 && t.Accepts(defaultUser, access.Password{}):
 		return ""

@@ -1,6 +1,7 @@
 package guard
 
 import (
+	"crypto/x509"
 	"fmt"
 	"maps"
 	"strings"
@@ -8,8 +9,10 @@ import (
 	"time"
 
 	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // clientProblems returns the problem of each recorded client, by its protocol and name.
@@ -112,6 +115,37 @@ func TestWarnings(t *testing.T) {
 			if all := world.warnings(); !strings.Contains(strings.Join(all, "\n"), word) {
 				t.Errorf("none of the warnings %q has %q", all, word)
 			}
+		}
+	}
+}
+
+// TestAClientWithTheCommonNameOfTheNodesIsNone uses one common name for all certificates.
+func TestAClientWithTheCommonNameOfTheNodesIsNone(t *testing.T) {
+	ofNode, ofApp := certificateFor("flotilla", "n1.test"), certificateFor("flotilla", "app.svc")
+	status := func(w *world, c *x509.Certificate) { w.call(callFrom(c), v1.Cluster_GetStatus_FullMethodName, nil) }
+	stored := func(port string, needs permission) func(*world) {
+		return func(w *world) { w.clients.noteCall(clientKey{Door: port, Name: "flotilla"}, needs) }
+	}
+	for name, c := range map[string]struct {
+		call   func(*world)
+		isNode bool
+	}{
+		"a node's host":              {func(w *world) { status(w, ofNode) }, true},
+		"another host":               {func(w *world) { status(w, ofApp) }, false},
+		"both":                       {func(w *world) { status(w, ofApp); status(w, ofNode) }, false},
+		"a server at the Redis port": {func(w *world) { w.SawUnnamed(ofApp, clientAddr) }, true},
+		"a client at the Redis port": {func(w *world) { w.SawUnnamed(userCert("flotilla"), clientAddr) }, false},
+		"a client of 0.8.0":          {stored(portGRPC, needKeys), false},
+		"init at 0.8.0":              {stored(portGRPC, needChange), true},
+	} {
+		w := newWorldWithUsers(t, false /* enforced */)
+		c.call(w)
+		w.shardMap.Level = protocol.Level9
+		w.shardMap.Access.Nodes = []shardmap.NodeCertificate{{Node: 1, Name: "flotilla"}}
+		w.publish()
+		problems := w.clientProblems()
+		if hasProblem := problems["grpc flotilla"]+problems["redis flotilla"] != ""; hasProblem == c.isNode {
+			t.Errorf("%s: the problems are %q", name, problems)
 		}
 	}
 }

@@ -189,11 +189,15 @@ func (c *caller) noteCall(id *identity, needed permission) {
 			c.guard.lenient.noteCall(clientKey{Door: portGRPC, Host: access.HostIn(c.addr)}, needed)
 		}
 	case c.claimsNode && (id.isNode || id.mayJoin):
+	case id.shardMap == nil && c.isServer():
+		// Before init, a node cannot tell whether this is the certificate of a node.
 	case !id.isNode:
 		c.guard.clients.noteCall(keyOf(portGRPC, c.certificate, c.addr), needed)
 	case id.isBelowLevel9():
 		// The certificate names the host of a node, which is no longer enough at level 9.
-		c.guard.lenient.noteCall(keyOf(portGRPC, c.certificate, c.addr), needed)
+		key := keyOf(portGRPC, c.certificate, c.addr)
+		key.Use = useNodeHost
+		c.guard.lenient.noteCall(key, needed)
 	}
 }
 

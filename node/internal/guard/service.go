@@ -14,6 +14,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -29,7 +30,7 @@ func (g *Guard) GetUsers(ctx context.Context, r *flotillav1.GetUsersRequest) (*f
 	if t.Provisional {
 		return nil, status.Error(codes.Unavailable, "this node has no shard map yet")
 	}
-	response := &flotillav1.Users{Revision: t.Revision, Enforced: t.Enforced}
+	response := mapcodec.EncodeUsers(&shardmap.Access{Revision: t.Revision, Enforced: t.Enforced, Certificates: t.Certificates})
 	for _, u := range t.Users() {
 		rules := u.Rules()
 		if r.GetLimits() {
@@ -169,6 +170,7 @@ func mergeClients(seen []*flotillav1.SeenClient) (all []*flotillav1.SeenClient) 
 			all = append(all, c)
 		}
 		byKey[key].Needs = union(byKey[key].Needs, c.Needs)
+		byKey[key].MayBeNode = byKey[key].MayBeNode && c.MayBeNode
 	}
 	return all
 }

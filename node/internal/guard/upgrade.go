@@ -21,14 +21,18 @@ func (g *Guard) ClientsWithoutUser() (all []*flotillav1.SeenClient) {
 	}
 	slices.SortFunc(seen, func(a, b client) int { return b.Last.Compare(a.Last) })
 	// The leader collects the lists of all nodes, so a certificate is listed only with its latest host.
-	isListed := make(map[clientKey]bool)
+	type listedClient struct {
+		clientKey
+		mayBeNode bool
+	}
+	isListed := make(map[listedClient]bool)
 	for _, c := range seen {
 		key := c.clientKey
 		if g.options.HasTLS {
 			key.Host = ""
 		}
-		if !isListed[key] && g.isServedWithoutUser(t, c) {
-			isListed[key] = true
+		if kind := (listedClient{key, c.mayBeNode()}); !isListed[kind] && g.isServedWithoutUser(t, c) {
+			isListed[kind] = true
 			all = append(all, c.toWire())
 		}
 	}

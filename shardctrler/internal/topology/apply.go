@@ -135,6 +135,8 @@ func (d *draft) apply(c Command) any {
 		return errorOrNil(c.applyTo(d))
 	case NameCertificates:
 		return errorOrNil(c.applyTo(d))
+	case AddFormerUsers:
+		return errorOrNil(c.applyTo(d))
 	case RememberLocation:
 		c.applyTo(d)
 		return nil

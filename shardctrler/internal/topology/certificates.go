@@ -35,6 +35,41 @@ type NameCertificates struct {
 
 func (NameCertificates) tag() byte { return tagNameCertificates }
 
+// AddFormerUsers remembers the users that another cluster has deleted, whose keys this one receives. It skips the names of
+// this cluster's nodes. The command needs feature level 9. Its result is nil.
+type AddFormerUsers struct {
+	// Digests is like shardmap.Certificates.FormerUsers.
+	Digests []uint64
+}
+
+func (AddFormerUsers) tag() byte { return tagAddFormerUsers }
+
+// Check returns an error if the command cannot be applied.
+func (c AddFormerUsers) Check(s *State) error {
+	if !s.Has(protocol.Level9) {
+		return Stalef("remembering deleted users needs feature level 9")
+	}
+	if len(c.Digests) > formerUsersMax {
+		return Invalidf("%d deleted users: want at most %d", len(c.Digests), formerUsersMax)
+	}
+	return nil
+}
+
+func (c AddFormerUsers) applyTo(d *draft) error {
+	if err := c.Check(&d.State); err != nil {
+		return err
+	}
+	added := d.certificates.UnknownFormerUsers(c.Digests)
+	if len(added) == 0 {
+		return nil
+	}
+	all := slices.Concat(d.certificates.FormerUsers, added)
+	d.certificates.FormerUsers = all[max(0, len(all)-formerUsersMax):]
+	d.touched[recordKey{kind: recordCertificates}] = true
+	d.accessChanged("restore", "cluster", fmt.Sprintf("no node may take the names of %d users that the old cluster has deleted", len(added)))
+	return nil
+}
+
 // Protection is the part of an Init or a RaiseLevel with which a cluster with TLS begins feature level 9. It takes effect
 // in the same entry, so that neither nodes nor known clients are refused in between. It is zero without TLS.
 type Protection struct {

@@ -31,7 +31,8 @@ func TestANameIsANodesOrAUsers(t *testing.T) {
 
 	r.WantRefusal(t, topology.PutUser{Name: "n1", Rules: "on"}, "node's certificate")
 	r.MustApply(t, topology.DeleteUsers{Names: []string{"app"}})
-	for _, name := range []string{"ops", "app", "early"} {
+	r.MustApply(t, topology.AddFormerUsers{Digests: []uint64{shardmap.NameDigest("n1"), shardmap.NameDigest("inherited")}})
+	for _, name := range []string{"ops", "app", "early", "inherited"} {
 		r.WantRefusal(t, topology.NameCertificates{Node: 2, Names: []string{"n2", name}}, "is or was the name of a user")
 	}
 	r.MustApply(t, topology.SetEnforced{On: false})

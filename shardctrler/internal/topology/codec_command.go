@@ -97,6 +97,7 @@ const (
 	tagNameCertificates byte = 70 + iota
 	tagRememberLocation
 	tagRecoverUsers
+	tagAddFormerUsers
 )
 
 // These tags identify the body of an operation.
@@ -258,6 +259,8 @@ func (c *codec) command(tag byte, v Command) Command {
 		})
 	case tagRememberLocation:
 		return codeFields(v, func(v *RememberLocation) { c.fields(&v.Digest) })
+	case tagAddFormerUsers:
+		return codeFields(v, func(v *AddFormerUsers) { c.fields(&v.Digests) })
 	case tagRecoverUsers:
 		return codeFields(v, func(v *RecoverUsers) {
 			c.fields(&v.Node, &v.Revision, &v.Enforced)

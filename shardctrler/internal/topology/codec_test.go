@@ -77,6 +77,7 @@ func everyCommand() []topology.Command {
 		topology.FinishMove{Move: 1 << 40},
 		topology.CancelMove{Move: 1 << 40},
 		topology.ReportMove{Move: 7, State: topology.MoveFailed, Pause: 1500, Bytes: -1},
+		topology.AddFormerUsers{Digests: []uint64{1, 1 << 63}},
 		topology.RememberLocation{Digest: 1 << 63},
 		topology.RecoverUsers{Node: 4, Revision: 300, Enforced: true, Users: []shardmap.User{{Name: "ops", Rules: "on", Revision: 7}}, FormerUsers: []uint64{1 << 63}},
 		topology.NameCertificates{Node: 300, Names: []string{"n1", ""}},

@@ -28,6 +28,8 @@ func drawLevel9(h *history, c Command) Command {
 		return h.asOrder(DeleteUsers{Names: []string{drawCommonName(h)}})
 	case 4:
 		return RememberLocation{Digest: uint64(h.intN(8))}
+	case 5:
+		return h.asOrder(AddFormerUsers{Digests: []uint64{shardmap.NameDigest(drawCommonName(h))}})
 	}
 	return c
 }

@@ -93,7 +93,7 @@ func IsOrder(c Command) bool {
 	case Prefer, RemakeShard, OrderMove, CancelMove, AddGroups, RemoveGroup, DrainNode, RemoveNode, RaiseLevel, RecoverGroup, Set,
 		PutUser, DeleteUsers, SetEnforced, NoteRestore, FinishMove, RemakeShards, goalOrder:
 		return true
-	case PauseMoves, ResumeMoves, CancelAllMoves, MissingRights:
+	case PauseMoves, ResumeMoves, CancelAllMoves, MissingRights, AddFormerUsers:
 		return true
 	}
 	return false
