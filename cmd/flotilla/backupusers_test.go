@@ -331,13 +331,15 @@ func TestUnknownUsersAreNotTakenFromAnOlderBackup(t *testing.T) {
 		s.as(s.old, "backup").expect("backup create "+s.location, exitOK, "the users are not saved")
 		s.recent.expect("backup restore --users "+s.location, exitFailed, "lacks the right +acl|list")
 		s.recent.expect("backup restore --users --keep-existing "+s.location, exitUsage, "only for a whole restore")
-		s.recent.expect("backup restore "+s.location, exitFailed, "this cluster does not enforce rights")
+		s.recent.expect("backup restore "+s.location, exitFailed, "the users of the old cluster are unknown")
 		s.recent.expect("backup restore --no-users "+s.location, exitOK, "the users of the old cluster are unknown")
 		s.recent.expectStatusWarns(lacksUsers, lacksEnforcement)
 
 		protected := s.startAnother()
 		protected.protect("ops")
-		protected.expect("backup restore "+s.location, exitOK, "the users of the old cluster are unknown")
+		// Enforcing rights does not restrict the user default, which the password of the Redis port may open.
+		protected.expect("backup restore "+s.location, exitFailed, "add --no-users")
+		protected.expect("backup restore --no-users "+s.location, exitOK, "the users of the old cluster are unknown")
 		s.as(protected, "reader").expect("put old 2", exitFailed, "reader")
 	})
 }
@@ -424,16 +426,18 @@ func (s *succession) takeOver(flags string) string {
 	return "take-over --temp " + s.t.TempDir() + " " + flags + " " + s.location
 }
 
-// expectRightsBeforeOpening calls the function open, while a certificate without a user keeps trying to write.
-func (s *succession) expectRightsBeforeOpening(open func()) {
+// stranger returns the successor with a certificate that has no user.
+func (s *succession) stranger() testCluster { return s.as(s.recent, "stranger") }
+
+// expectRightsBeforeOpening calls the function open, while a client without a user keeps trying to write.
+func (s *succession) expectRightsBeforeOpening(stranger testCluster, open func()) {
 	s.t.Helper()
 	ctx, cancel := context.WithCancel(s.t.Context())
-	stranger := s.as(s.recent, "stranger")
 	var writing sync.WaitGroup
 	writing.Go(func() {
 		for ctx.Err() == nil {
 			if stranger.run(ctx, "put old intruder", nil, io.Discard) == exitOK {
-				s.t.Error("a certificate without a user could write")
+				s.t.Error("a client without a user could write")
 				return
 			}
 			time.Sleep(10 * time.Millisecond)
@@ -468,7 +472,7 @@ func TestATakeOverKeepsTheRights(t *testing.T) {
 				}
 				s.old.mustRun("user delete app", "freeze")
 				time.Sleep(2 * time.Second)
-				s.expectRightsBeforeOpening(func() {
+				s.expectRightsBeforeOpening(s.stranger(), func() {
 					s.recent.expect(s.takeOver(c.flags), exitOK, "has the old one's 2 users, and enforces rights")
 				})
 				s.expectProtected(s.recent)
@@ -517,7 +521,7 @@ func TestATakeOverAndItsFollowerGetUsers(t *testing.T) {
 		stop := s.follow(s.as(s.recent, "follower"))
 		s.old.mustRun("freeze")
 		newcomer := s.as(s.recent, "newcomer")
-		s.expectRightsBeforeOpening(func() {
+		s.expectRightsBeforeOpening(s.stranger(), func() {
 			expectNone(s.t, newcomer.expect(s.takeOver("--users"), exitOK, `the unrestricted user "newcomer"`), "No follower runs")
 		})
 		s.expectProtected(newcomer)
@@ -536,7 +540,7 @@ func TestATakeOverCompletesWhatItsFollowerMayNotDo(t *testing.T) {
 				stop := s.follow(job)
 				s.old.mustRun("freeze")
 				job.expect(s.takeOver(""), exitFailed, "+acl|list")
-				s.expectRightsBeforeOpening(func() {
+				s.expectRightsBeforeOpening(s.stranger(), func() {
 					expectNone(s.t, s.recent.expect(s.takeOver(""), exitOK, "and enforces rights"), "No follower runs")
 				})
 				s.expectProtected(s.recent)
@@ -562,23 +566,29 @@ func TestAStandbyThatKnowsNoUsersDoesNotOpenUnprotected(t *testing.T) {
 		s.recent.expect("get old", exitFailed, "standby")
 		s.recent.mustRun(s.takeOver("--accept-loss --no-users"), "get old")
 		s.recent.expectStatusWarns(lacksEnforcement)
-		protected.mustRun(s.takeOver("--accept-loss"), "get old")
+		protected.expect(s.takeOver("--accept-loss"), exitFailed, "add --no-users")
+		protected.mustRun(s.takeOver("--accept-loss --no-users"), "get old")
+		s.as(protected, "stranger").expect("get old", exitFailed, "stranger")
 	})
 }
 
-// TestAFollowerAddsNoUserFromAPlainArchive writes a claim that no take-over has made.
+// claimWithoutTakeOver writes a claim that asks for the users, and that no take-over has made.
+func (s *succession) claimWithoutTakeOver() {
+	repo := s.repository()
+	current, err := repo.Ownership(s.t.Context())
+	if err == nil {
+		err = repo.SwapOwnership(s.t.Context(), current,
+			repository.Ownership{ID: s.recent.Map().GetClusterId(), Replaces: current.ID, Users: repository.InstallUsers})
+	}
+	if err != nil {
+		s.t.Fatal(err)
+	}
+}
+
 func TestAFollowerAddsNoUserFromAPlainArchive(t *testing.T) {
 	withSuccession(t, false /* isEncrypted */, func(s *succession) {
 		stop := s.follow(s.recent)
-		repo := s.repository()
-		current, err := repo.Ownership(s.t.Context())
-		if err == nil {
-			err = repo.SwapOwnership(s.t.Context(), current,
-				repository.Ownership{ID: s.recent.Map().GetClusterId(), Replaces: current.ID, Users: repository.InstallUsers})
-		}
-		if err != nil {
-			s.t.Fatal(err)
-		}
+		s.claimWithoutTakeOver()
 		time.Sleep(10 * time.Second)
 		expectAll(s.t, stop(), "the standby stays closed")
 		s.recent.expect("user get app", exitFailed, "no user")
@@ -595,7 +605,7 @@ func TestAFollowerKeepsTheUsersOfALostArchive(t *testing.T) {
 		stopArchive()
 		eachFile(s.t, s.dir, os.RemoveAll)
 		s.recent.expect(s.takeOver("--accept-loss --no-users"), exitFailed, "cannot reach the follower")
-		s.expectRightsBeforeOpening(func() { s.recent.mustRun(s.takeOver("--accept-loss")) })
+		s.expectRightsBeforeOpening(s.stranger(), func() { s.recent.mustRun(s.takeOver("--accept-loss")) })
 		s.expectProtected(s.recent)
 		s.recent.expect("user get app", exitFailed, "no user")
 	})

@@ -29,7 +29,8 @@ func TestTheOnlyCopyOpensAndReplacesItsPrimary(t *testing.T) {
 		eachFile(t, dir, os.RemoveAll)
 		standby.expect("follow "+dir, exitFailed, "take-over --accept-loss")
 		standby.expect("backup abandon standby-of-"+c.Map().GetClusterId(), exitFailed, "only copy")
-		standby.expect("take-over --accept-loss "+dir, exitOK, "cannot stop the old primary")
+		standby.expect("take-over --accept-loss "+dir, exitFailed, "add --no-users")
+		standby.expect("take-over --accept-loss --no-users "+dir, exitOK, "cannot stop the old primary")
 		standby.mustRun("get old", "backup create "+dir)
 
 		c.expect("backup archive "+dir, exitFailed, "frozen now")

@@ -25,7 +25,7 @@ func successionMutants() []*mutant {
 		{
 			name:    "standby-opens-before-its-users",
 			breaks:  "a standby enforces rights before it opens",
-			changes: in("internal/ops/standby/finish.go", "f.users.install(ctx, f.Repository, f.Logf)", "error(nil)"),
+			changes: in("internal/ops/standby/users.go", "if h.mayOpen || h.choice() == repository.UsersInstalled {", "if true {"),
 			killers: by(commands, "TestAFollowerKeepsTheUsersOfALostArchive"),
 		},
 		{
@@ -45,6 +45,24 @@ func successionMutants() []*mutant {
 			breaks:  "a restored cluster stays closed if its users cannot be installed",
 			changes: in("cmd/flotilla/internal/backupcmd/backupusers.go", "err != nil && !u.transfer.AcceptsExposure", "err != nil && false"),
 			killers: by(commands, "TestARestoreStaysClosedIfItCannotInstallTheUsers"),
+		},
+		{
+			name:    "successor-keeps-an-unrestricted-user",
+			breaks:  "a successor restricts the users that its source has restricted",
+			changes: in("internal/ops/rights/users.go", " || own.escapes(u)", ""),
+			killers: by(commands, "TestASuccessorRestrictsTheUsersThatItsSourceRestricted"),
+		},
+		{
+			name:    "successor-forgets-deleted-users",
+			breaks:  "the certificate of a deleted user registers no node at a successor",
+			changes: in("internal/ops/backup/users.go", "if err == nil && len(former) > 0 {", "if false {"),
+			killers: by(commands, "TestASuccessorRemembersDeletedUsers"),
+		},
+		{
+			name:    "complete-standby-takes-over-later",
+			breaks:  "a standby that follows no more is no target of a planned take-over",
+			changes: in("internal/ops/standby/takeover.go", "case isComplete:", "case isComplete && false:"),
+			killers: by(commands, "TestAWaitingFollowerOpensNoStandbyWhoseClaimIsGone"),
 		},
 		{
 			name:    "standby-opens-unprotected",

@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
@@ -76,7 +77,12 @@ func TestTheLastCopyOpens(t *testing.T) {
 				failsWith(t, r.abandon(backup.Location{}, false /* acceptLoss */), "only copy")
 				failsWith(t, r.takeOver(false /* acceptLoss */).wait(), "take-over --accept-loss")
 
-				result, err := r.newFollower().TakeOver(t.Context(), standby.TakeOverOptions{AcceptLoss: true})
+				o := standby.TakeOverOptions{AcceptLoss: true}
+				if !followerRuns {
+					// Nobody knows any more that the primary had no users.
+					o.Users = repository.SkipUsers
+				}
+				result, err := r.newFollower().TakeOver(t.Context(), o)
 				mustSucceed(t, err)
 				r.wantKeyAtStandby("first")
 				warnings := strings.Join(result.Warnings, "; ")
@@ -211,7 +217,12 @@ func TestATakeOverWithALossRaisesRevisions(t *testing.T) {
 				mustSucceed(t, err)
 				archive, follower := r.startFollowing()
 				prepare(r, archive, follower)
-				mustSucceed(t, r.takeOver(!planned).wait())
+				o := r.takeOverOptions(!planned)
+				if name == "all else lost" {
+					o.Users = repository.SkipUsers
+				}
+				_, err = r.newFollower().TakeOver(t.Context(), o)
+				mustSucceed(t, err)
 				info, err := virtual.Etcd{Cluster: r.standby.Client(), Name: "default"}.Describe(t.Context())
 				mustSucceed(t, err)
 				if raised := info.Revision > 1e9; raised == planned {

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -338,7 +339,14 @@ func (d *switchRun) loseAllButTheStandby() {
 	d.tryAbandon(false /* acceptLoss */)
 	d.followPrintedAdvice()
 	if !d.standbyIsOpen() {
-		mustSucceed(d.t, d.takeOver(true /* acceptLoss */).wait())
+		o := d.takeOverOptions(true /* acceptLoss */)
+		_, err := d.newFollower().TakeOver(d.t.Context(), o)
+		if strings.Contains(fmt.Sprint(err), "add --no-users") {
+			// No follower runs that knows that the primary had no users.
+			o.Users = repository.SkipUsers
+			_, err = d.newFollower().TakeOver(d.t.Context(), o)
+		}
+		mustSucceed(d.t, err)
 	}
 	d.wantKeyAtStandby("first")
 }

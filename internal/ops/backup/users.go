@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -29,8 +30,9 @@ type RecordedUsers struct {
 	// Revision is the revision of the users. It is 0 if the cluster never had any.
 	Revision uint64 `json:"revision,omitempty"`
 	Enforced bool   `json:"enforced,omitempty"`
-	// List is a JSON array of rights.User, or empty if there are none. Consecutive records share the stream. It has the
-	// hashes of passwords only if the repository is encrypted.
+	// List is a JSON array of rights.User, or empty if there never were any. From feature level 9 on, an array with the
+	// digests of deleted users may follow. Consecutive records share the stream. It has the hashes of passwords only if the
+	// repository is encrypted.
 	List repository.Stream `json:"list,omitzero"`
 }
 
@@ -68,7 +70,7 @@ func (u *usersRecorder) record(ctx context.Context, s *series, m *shardmap.Map) 
 		return nil, fmt.Errorf("reading the users: %w", err)
 	case response != nil:
 		began := time.Now()
-		list, err := storeUsers(ctx, s.repo, rights.UsersOf(response))
+		list, err := storeUsers(ctx, s.repo, rights.UsersOf(response), response.GetFormerUsers())
 		if err != nil {
 			return nil, err
 		}
@@ -78,8 +80,8 @@ func (u *usersRecorder) record(ctx context.Context, s *series, m *shardmap.Map) 
 	return u.last, nil
 }
 
-func storeUsers(ctx context.Context, repo *repository.Repository, users []rights.User) (repository.Stream, error) {
-	if len(users) == 0 {
+func storeUsers(ctx context.Context, repo *repository.Repository, users []rights.User, former []uint64) (repository.Stream, error) {
+	if len(users)+len(former) == 0 {
 		return repository.Stream{}, nil
 	}
 	if !repo.IsEncrypted() {
@@ -90,6 +92,9 @@ func storeUsers(ctx context.Context, repo *repository.Repository, users []rights
 	}
 	stream := repo.NewUnsharedStream(ctx)
 	err := json.NewEncoder(stream).Encode(users)
+	if err == nil && len(former) > 0 {
+		err = json.NewEncoder(stream).Encode(former)
+	}
 	list, closeErr := stream.Close()
 	if closeErr != nil {
 		err = closeErr
@@ -120,7 +125,10 @@ func ReadUsers(ctx context.Context, repo *repository.Repository, r *Record) righ
 	defer stream.Close()
 	list, err := io.ReadAll(io.LimitReader(stream, usersBytesMax))
 	if err == nil {
-		err = json.Unmarshal(list, &source.Users)
+		values := json.NewDecoder(bytes.NewReader(list))
+		if err = values.Decode(&source.Users); err == nil && values.More() {
+			err = values.Decode(&source.FormerUsers)
+		}
 	}
 	if err != nil {
 		return rights.Source{Enforced: r.Users.Enforced, Err: fmt.Errorf("their list cannot be read (%w)", err), HasUnknownUsers: true}

@@ -56,6 +56,15 @@ func (c Credentials) At(m *shardmap.Map) Caller {
 	return Caller{name: certificate.Subject.CommonName, hasTLS: true, isServer: isServer, isNode: isServer && slices.ContainsFunc(m.Nodes, namesNode)}
 }
 
+// among returns the identity at a cluster whose nodes have registered the given common names, if any. The shard map of a
+// client does not have them.
+func (c Caller) among(nodes []shardmap.NodeCertificate) Caller {
+	if len(nodes) > 0 && !slices.ContainsFunc(nodes, func(n shardmap.NodeCertificate) bool { return n.Name == c.name }) {
+		c.isNode = false
+	}
+	return c
+}
+
 // userIn returns the configured user that restricts the caller, if a set has one.
 func (c Caller) userIn(users userSet) (User, bool) {
 	own, exists := users[c.name]
@@ -68,11 +77,8 @@ func (c Caller) checkMayInstall(existing userSet, ch changes) error {
 	if ch.enforces && !c.hasTLS {
 		return errors.New("rights cannot be enforced without TLS")
 	}
-	if own, exists := c.userIn(existing); exists {
-		if !own.has("acl|setuser") {
-			return fmt.Errorf("your user %q lacks the right +acl|setuser", c.name)
-		}
-		return nil
+	if own, exists := c.userIn(existing); exists && !own.has("acl|setuser") {
+		return fmt.Errorf("your user %q lacks the right +acl|setuser", c.name)
 	}
 	if own, isAdded := c.userIn(setOf(ch.users)); isAdded {
 		if u := own.Parse(); c.needsPassword && !u.NoPass && !c.password.Among(u.Passwords) {
@@ -82,7 +88,7 @@ func (c Caller) checkMayInstall(existing userSet, ch changes) error {
 		// The caller still has to open the cluster, which needs the rights of a restore.
 		for _, right := range []string{"acl|setuser", "acl|list", "flotilla|restore", "flotilla|backup"} {
 			if !own.has(right) {
-				return fmt.Errorf("your own user %q would lose the right +%s", c.name, right)
+				return fmt.Errorf("your own user %q would lose the right +%s: use one that the old cluster has not restricted", c.name, right)
 			}
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // namesShownMax limits the names in one warning.
@@ -27,12 +28,22 @@ type Result struct {
 	isCompared bool
 	target     userSet
 	isEnforced bool
+	// certificates has no nodes without TLS, and below feature level 9.
+	certificates shardmap.Certificates
 }
 
 // IsComplete reports whether the target is known to lack none of the source's known rights.
 func (r Result) IsComplete() bool {
 	missing := r.missingRights()
-	return !missing.Users && !missing.Enforcement
+	return !missing.Users && !missing.Enforcement && len(r.missingFormerUsers()) == 0
+}
+
+// missingFormerUsers returns the deleted users of the source whose certificates could register a node at the target.
+func (r Result) missingFormerUsers() []uint64 {
+	if len(r.certificates.Nodes) == 0 {
+		return nil
+	}
+	return r.certificates.UnknownFormerUsers(r.source.FormerUsers)
 }
 
 func (r Result) missingRights() *flotillav1.MissingRights {
@@ -41,16 +52,16 @@ func (r Result) missingRights() *flotillav1.MissingRights {
 }
 
 // Exposure returns an error if the target may let in clients that the source kept out. If the source's users are unknown,
-// it is enough that the target enforces rights, because that keeps their certificates out.
+// enforcing rights is not enough: the source may have restricted "default", or another user that the target has.
 func (r Result) Exposure() error {
 	switch {
 	case !r.source.HasRights():
 		return nil
+	case r.source.Err != nil:
+		return fmt.Errorf("the users of the old cluster are unknown, because %w", r.source.Err)
 	case !r.isCompared:
 		return fmt.Errorf("cannot check the users of this cluster: %w", r.Err)
-	case r.source.Err != nil && !r.isEnforced:
-		return fmt.Errorf("this cluster does not enforce rights, and the users of the old one are unknown, because %w", r.source.Err)
-	case r.source.Err != nil, r.IsComplete():
+	case r.IsComplete():
 		return nil
 	case r.Err != nil:
 		return fmt.Errorf("the rights of the old cluster are not installed: %w", r.Err)
@@ -104,7 +115,7 @@ func (r Result) gaps() (gaps []string) {
 	missing := r.target.missingOf(r.source)
 	if len(missing) > 0 {
 		text := fmt.Sprintf("this cluster %s %s of the old one", lacks, namesText(missing))
-		if r.isCompared && !r.isEnforced {
+		if r.isCompared && (!r.isEnforced || slices.ContainsFunc(missing, r.target.configures)) {
 			text += ". A certificate with such a name may do everything"
 		}
 		gaps = append(gaps, text)

@@ -4,10 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"golang.org/x/sync/errgroup"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/ops/userfile"
 )
@@ -34,6 +37,8 @@ type Transfer struct {
 	Caller Caller
 	// AddsUsers adds the missing users, and Enforces enforces rights if the source did.
 	AddsUsers, Enforces bool
+	// KeepsExisting leaves out "default", and the other users that would replace one of the target.
+	KeepsExisting bool
 	// AcceptsExposure is true if the target opens even if it is less protected than the source.
 	AcceptsExposure bool
 	// WarnsInStatus makes the target's status show what is still missing, unless the target stays closed.
@@ -51,6 +56,7 @@ func (t Transfer) compare(ctx context.Context) Result {
 		var current *flotillav1.Users
 		current, r.Err = t.Target.Users(ctx)
 		r.isCompared, r.target, r.isEnforced = current != nil, setOf(UsersOf(current)), current.GetEnforced()
+		r.certificates = mapcodec.DecodeUsers(current).Certificates
 	}
 	return r
 }
@@ -58,6 +64,7 @@ func (t Transfer) compare(ctx context.Context) Result {
 // Check returns an error if Run is bound to leave the target less protected than the source. It changes nothing.
 func (t Transfer) Check(ctx context.Context) error {
 	r := t.compare(ctx)
+	t.Caller = t.Caller.among(r.certificates.Nodes)
 	if exposure := r.Exposure(); exposure == nil || r.Err != nil || t.Source.Err != nil {
 		return exposure
 	}
@@ -70,6 +77,7 @@ func (t Transfer) Check(ctx context.Context) error {
 // Run makes the transfer. Without AcceptsExposure, the target may open only if Result.Exposure returns nil.
 func (t Transfer) Run(ctx context.Context) Result {
 	r := t.compare(ctx)
+	t.Caller = t.Caller.among(r.certificates.Nodes)
 	if !t.Source.HasRights() {
 		return r
 	}
@@ -89,15 +97,22 @@ func (t Transfer) Run(ctx context.Context) Result {
 
 // changes is what a transfer does to its target.
 type changes struct {
-	users    []User
-	enforces bool
+	users       []User
+	formerUsers []uint64
+	enforces    bool
 	// addsCaller is true if the caller gets a user, so that it is not locked out once rights are enforced.
 	addsCaller bool
 }
 
 func (t Transfer) changesFor(r Result) (ch changes) {
 	if t.AddsUsers {
-		ch.users = r.target.missingOf(t.Source)
+		ch.formerUsers = r.missingFormerUsers()
+		for _, u := range r.target.missingOf(t.Source) {
+			replaced, exists := r.target[u.Name]
+			if isReplacement := exists || u.Name == access.Default; !isReplacement || !t.KeepsExisting {
+				ch.users = append(ch.users, u.withPasswordsOf(replaced))
+			}
+		}
 	}
 	if t.Source.needsEnforcement() && !r.isEnforced {
 		ch.enforces = t.Enforces
@@ -110,10 +125,13 @@ func (t Transfer) changesFor(r Result) (ch changes) {
 // install changes the target, and keeps r up to date.
 func (t Transfer) install(ctx context.Context, r *Result) error {
 	ch := t.changesFor(*r)
-	if len(ch.users) == 0 && !ch.enforces && !ch.addsCaller {
+	if len(ch.users)+len(ch.formerUsers) == 0 && !ch.enforces && !ch.addsCaller {
 		return nil
 	}
 	if err := t.Caller.checkMayInstall(r.target, ch); err != nil {
+		return err
+	}
+	if err := t.addFormer(ctx, ch.formerUsers, r); err != nil {
 		return err
 	}
 	if ch.addsCaller {
@@ -134,6 +152,21 @@ func (t Transfer) install(ctx context.Context, r *Result) error {
 	}
 	r.isEnforced = true
 	return addErr
+}
+
+// formerUsersAtOnce limits the deleted users in one request.
+const formerUsersAtOnce = 4096
+
+// addFormer makes the target remember deleted users, and enters them in r.
+func (t Transfer) addFormer(ctx context.Context, digests []uint64, r *Result) error {
+	for part := range slices.Chunk(digests, formerUsersAtOnce) {
+		change := &flotillav1.ChangeAccessRequest_AddFormerUsers{AddFormerUsers: &flotillav1.FormerUsers{Digests: part}}
+		if err := t.Target.Change(ctx, &flotillav1.ChangeAccessRequest{Change: change, Confirm: true}); err != nil {
+			return fmt.Errorf("adding the names of deleted users: %w", err)
+		}
+		r.certificates.FormerUsers = append(r.certificates.FormerUsers, part...)
+	}
+	return nil
 }
 
 // add sets users at the target, and enters those that succeed in existing. It continues after a rejection.

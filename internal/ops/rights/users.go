@@ -84,6 +84,25 @@ func (u User) equals(other User) bool {
 	return u.IsUnchanged == other.IsUnchanged && slices.Equal(u.comparableRules(), other.comparableRules())
 }
 
+// escapes reports whether a user of the target ignores that the source has restricted it, demanded a password, or
+// turned it off. Such a user typically stems from init or --adopt-clients. If both are restricted, an operator has chosen
+// the rules of the target.
+func (u User) escapes(ofSource User) bool {
+	own, other := u.Parse(), ofSource.Parse()
+	isWider := own.Unrestricted() && !other.Unrestricted()
+	lacksPassword := own.NoPass && !other.NoPass
+	return own.On && (isWider || lacksPassword || !other.On)
+}
+
+// withPasswordsOf gives a user whose passwords are unknown those of the user that it replaces.
+func (u User) withPasswordsOf(replaced User) User {
+	if u.LacksPasswords {
+		passwords := slices.DeleteFunc(replaced.rules(), func(rule string) bool { return !isPasswordRule(rule) })
+		u.Rules = []byte(strings.Join(append(u.rules(), passwords...), "\n"))
+	}
+	return u
+}
+
 // comparableRules returns the rules as this release writes them, with the passwords sorted.
 func (u User) comparableRules() []string {
 	parsed := u.Parse()
@@ -95,9 +114,13 @@ func (u User) comparableRules() []string {
 type Source struct {
 	Users    []User
 	Enforced bool
+	// FormerUsers is like shardmap.Certificates.FormerUsers.
+	FormerUsers []uint64
 	// Err says why Users is unknown, if it is. HasUnknownUsers is then true if there certainly were some.
 	Err             error
 	HasUnknownUsers bool
+	// MayHaveUsers is true if nothing is known about the users.
+	MayHaveUsers bool
 	// MayHaveEnforced is true if it is unknown whether the source enforced rights, and there is reason to think so.
 	MayHaveEnforced bool
 	// Origin is a sentence for the operator if the users are those of another cluster than the keys. Otherwise it is "".
@@ -113,21 +136,23 @@ func (s Source) Outdated(err error) Source {
 // the successor's users. The enforcement of s still counts, because the successor may never have got its rights.
 func (s Source) ReplacedBy(successor Source, successorID string) Source {
 	successor.Enforced = successor.Enforced || s.Enforced
+	successor.FormerUsers = slices.Concat(s.FormerUsers, successor.FormerUsers)
 	successor.MayHaveEnforced = successor.MayHaveEnforced || s.MayHaveEnforced
 	if successor.Err != nil {
 		successor.HasUnknownUsers = successor.HasUnknownUsers || s.HasRights()
 		return successor
 	}
 	successor.Origin = fmt.Sprintf("the newest users are those of cluster %q, which has taken the location over", successorID)
-	if dropped := setOf(successor.Users).missingOf(s); len(dropped) > 0 {
+	kept := setOf(successor.Users)
+	if dropped := slices.DeleteFunc(kept.missingOf(s), kept.configures); len(dropped) > 0 {
 		successor.Origin += ". They do not include " + namesText(dropped) + " of the cluster that it replaced"
 	}
 	return successor
 }
 
-// HasRights reports whether the source is known to have had users, or may have enforced rights.
+// HasRights reports whether the source may have had users, or enforced rights.
 func (s Source) HasRights() bool {
-	return len(s.Users) > 0 || s.HasUnknownUsers || s.needsEnforcement()
+	return len(s.Users) > 0 || s.HasUnknownUsers || s.MayHaveUsers || s.needsEnforcement()
 }
 
 func (s Source) needsEnforcement() bool { return s.Enforced || s.MayHaveEnforced }
@@ -143,10 +168,17 @@ func setOf(users []User) userSet {
 	return set
 }
 
-// lacks reports whether a user of the source is missing. An unchanged "default" counts as missing.
+// configures reports whether the set has rules of an operator for a user with this name.
+func (s userSet) configures(u User) bool {
+	own, exists := s[u.Name]
+	return exists && !own.IsUnchanged
+}
+
+// lacks reports whether a user of the source is missing. An unchanged "default" counts as missing, and so does a user
+// that is open here, although the source has restricted it or turned it off.
 func (s userSet) lacks(u User) bool {
 	own, exists := s[u.Name]
-	return !exists || (own.IsUnchanged && !u.IsUnchanged)
+	return !exists || (own.IsUnchanged && !u.IsUnchanged) || own.escapes(u)
 }
 
 // missingOf returns those of the source's users that the set lacks.

@@ -20,6 +20,7 @@
 //     background, compare one slice after another.
 //  4. TakeOver gives the location to the standby. The follower then applies the last records, settles the replayed
 //     cluster, sends the resulting changes, installs the users (users.go), marks all groups as complete, and opens them.
+//     If it cannot install the users, it leaves them and the opening to TakeOver.
 //
 // The follower has no persistent state. After a crash or a gap it starts again at step 1.
 //

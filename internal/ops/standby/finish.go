@@ -3,11 +3,14 @@ package standby
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
@@ -61,6 +64,7 @@ func (f *Follower) amendClaim(ctx context.Context, change func(*repository.Owner
 // may still work from this machine, so finishFromReplayed first tries to claim the location, and to read the last
 // records.
 func (f *Follower) finishFromReplayed(ctx context.Context) error {
+	f.isWithoutArchive = true
 	attemptCtx, cancel := context.WithTimeout(ctx, lastTryTimeout)
 	defer cancel()
 	// If this fails, the take-over warns that the old primary may keep running.
@@ -78,10 +82,6 @@ func (f *Follower) finishFromReplayed(ctx context.Context) error {
 	}
 	f.users.update(attemptCtx, f.Repository, s.replayed.Last)
 	f.users.updateFromLocation(attemptCtx, f.Repository, f.primaryID)
-	if f.users.choice() == "" && !f.Repository.IsEncrypted() {
-		// The operator's choice cannot reach this process, and it may add no users. The take-over has made its own check.
-		f.users.claimed = repository.SkipUsers
-	}
 	return f.finish(ctx, false /* lossless */)
 }
 
@@ -133,10 +133,39 @@ func (f *Follower) finish(ctx context.Context, lossless bool) error {
 	if warning := backup.InheritNotifications(ctx, f.Standby, f.users.record); warning != "" && !f.users.isTakeOver {
 		f.Logf("WARNING: %s", warning)
 	}
-	if err := f.users.install(ctx, f.Repository, f.Logf); err != nil {
+	// A separate follower completes the standby even without the rights, so that a take-over need not repeat its work.
+	if err := f.users.install(ctx, f.Repository, f.Logf); backup.IsPermanent(err) {
 		return err
 	}
 	return s.MarkComplete(ctx)
+}
+
+// openWithRights opens a complete standby as soon as it has the primary's rights. It also returns if a take-over has
+// opened the standby.
+func (f *Follower) openWithRights(ctx context.Context) error {
+	for hasWaited := false; !f.users.mayOpen; hasWaited = true {
+		if !f.isWithoutArchive && f.isTakenBack(ctx) {
+			return errTakenBack
+		}
+		switch err := f.users.install(ctx, f.Repository, f.Logf); {
+		case err == nil:
+			continue
+		case backup.IsPermanent(err):
+			return err
+		case !hasWaited:
+			f.logStall(err, 0 /* waited */)
+		}
+		if err := tick.Sleep(ctx, followPause); err != nil {
+			return err
+		}
+		switch closure, err := backup.FirstClosure(ctx, f.Standby); {
+		case refusals.Of(err) == refusals.Denied:
+			return fmt.Errorf("the standby is complete, and the primary's rights now lock this command out. flotilla take-over opens it (%w)", err)
+		case err == nil && closure == nil:
+			return nil
+		}
+	}
+	return f.target.Open(ctx)
 }
 
 // raiseRevisions raises the revisions of all virtual etcds (the key spaces of the etcd port) and compacts their

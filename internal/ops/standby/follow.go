@@ -50,6 +50,8 @@ type Follower struct {
 	takeOver TakeOverOptions
 	// claimed is true after that TakeOver has claimed the location. It then fails if the location is taken back.
 	claimed bool
+	// isWithoutArchive is true once a take-over has asked this follower to finish, whoever owns the location.
+	isWithoutArchive bool
 	// intactRecords holds the usable records after a take-over has rolled back to an earlier cut. Otherwise it is nil.
 	intactRecords []*backup.Record
 	// warned is true once the user has been warned that the archive cannot freeze the primary.
@@ -63,14 +65,17 @@ func (f *Follower) Run(ctx context.Context) error {
 	if err := f.begin(ctx); err != nil {
 		return err
 	}
+	f.users.updateFromLocation(ctx, f.Repository, f.primaryID)
 	if !f.target.IsComplete {
-		f.users.updateFromLocation(ctx, f.Repository, f.primaryID)
+		if f.users.isTakeOver {
+			f.Logf("No follower runs, so this command reads the archive. That takes about as long as a restore")
+		}
 		f.users.advise(ctx, f.Repository, f.Logf)
 		if err := f.follow(ctx); err != nil {
 			return err
 		}
 	}
-	return f.target.Open(ctx)
+	return f.openWithRights(ctx)
 }
 
 // identify sets the IDs of both clusters, and returns the standby's state.
@@ -94,7 +99,10 @@ func (f *Follower) begin(ctx context.Context) error {
 	if f.primaryID == "" {
 		f.primaryID, err = f.choosePrimary(ctx)
 	} else {
-		_, err = f.ownership(ctx)
+		var o repository.Ownership
+		if o, err = f.ownership(ctx); f.isClaimed(o) {
+			f.users.claimed = o.Users
+		}
 	}
 	if state.finishing && !f.takeOver.AcceptLoss {
 		return errCannotFinish

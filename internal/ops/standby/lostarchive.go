@@ -8,6 +8,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/refusals"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -86,6 +87,7 @@ func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult
 		err = backup.IfInterrupted(ctx, err, "the standby may open at any time: run flotilla take-over again")
 	}()
 	isOpen := state.primary == ""
+	f.users.updateFromLocation(ctx, f.Repository, f.primaryID)
 	if !complete {
 		if err := f.announceUsersChoice(ctx, state); err != nil {
 			return r, err
@@ -135,9 +137,10 @@ func (f *Follower) claimIfReachable(ctx context.Context) error {
 // announceUsersChoice adds the users, and claims the location early if the follower must not apply its default for the users.
 func (f *Follower) announceUsersChoice(ctx context.Context, state standbyState) error {
 	installsByDefault := state.hasFollower() && len(f.takeOver.Archive.Options.Key) > 0
-	// If only the follower still knows the users, it installs them or gives up. Then openAsItIs checks the standby.
-	if f.users.updateFromLocation(ctx, f.Repository, f.primaryID); f.users.record != nil || !installsByDefault {
-		if err := f.users.addUsers(ctx, f.Repository, f.primaryID, false /* enforces */); err != nil {
+	// If only the follower still knows the users, it opens the standby or leaves it closed. Then openAsItIs checks it.
+	leavesToFollower := installsByDefault || (state.hasFollower() && !f.users.mayHaveOldFollower())
+	if f.users.record != nil || !leavesToFollower {
+		if err := f.users.addUsers(ctx, f.Repository, f.primaryID); err != nil {
 			return err
 		}
 	}
@@ -145,11 +148,21 @@ func (f *Follower) announceUsersChoice(ctx context.Context, state standbyState) 
 		return nil
 	}
 	err := f.claimIfReachable(ctx)
-	if err != nil && installsByDefault && f.takeOver.Users == repository.SkipUsers {
+	if err != nil && installsByDefault && f.takeOver.Users == repository.SkipUsers && f.keepsReporting(ctx) {
 		return fmt.Errorf("nothing was changed: without the location, --no-users cannot reach the follower (%w). "+
 			"Leave the flag out, or stop flotilla follow first", err)
 	}
 	return nil
+}
+
+// keepsReporting reports whether a follower may be running. One recent report proves nothing, because a take-over that has
+// just been refused leaves one too.
+func (f *Follower) keepsReporting(ctx context.Context) bool {
+	if tick.Sleep(ctx, followerDeadAfter) != nil {
+		return true
+	}
+	state, _, err := readStandby(ctx, f.Standby)
+	return err != nil || state.hasFollower()
 }
 
 // askFollowerToFinish signals the follower through the standby's groups, and then calls awaitFollower.
@@ -178,9 +191,19 @@ func (f *Follower) openAsItIs(ctx context.Context) (warnings []string, err error
 	if err := f.closeStandby(ctx); err != nil {
 		return nil, err
 	}
-	if f.target.IsComplete {
-		return nil, f.target.Open(ctx)
+	if !f.target.IsComplete {
+		if warnings, err = f.finishAsItIs(ctx); err != nil {
+			return nil, err
+		}
 	}
+	if err := f.users.install(ctx, f.Repository, f.Logf); err != nil {
+		return nil, err
+	}
+	return warnings, f.target.Open(ctx)
+}
+
+// finishAsItIs does what it can of the work of a follower that has not completed the standby.
+func (f *Follower) finishAsItIs(ctx context.Context) (warnings []string, err error) {
 	// Read the state again, now that no follower can change it.
 	state, _, err := readStandby(ctx, f.Standby)
 	if err != nil {
@@ -193,11 +216,5 @@ func (f *Follower) openAsItIs(ctx context.Context) (warnings []string, err error
 	if state.rewriting {
 		warnings = append(warnings, "the follower stopped while it rewrote shards, so older keys may be missing too")
 	}
-	if err := f.raiseRevisions(ctx); err != nil {
-		return nil, err
-	}
-	if err := f.users.install(ctx, f.Repository, f.Logf); err != nil {
-		return nil, err
-	}
-	return warnings, f.target.Open(ctx)
+	return warnings, f.raiseRevisions(ctx)
 }

@@ -22,9 +22,6 @@ const freezeTimeout = 30 * time.Second
 // followerDeadAfter is how long a follower may be silent before a take-over does the follower's work itself.
 const followerDeadAfter = 3 * reportEvery
 
-// enforceAfter is how long a take-over leaves it to the follower to enforce rights; see users.go.
-const enforceAfter = 5 * time.Second
-
 // ErrNotFrozen means that a take-over could lose writes.
 var ErrNotFrozen = errors.New("the archive does not show that the primary is frozen")
 
@@ -273,6 +270,9 @@ func (f *Follower) claim(ctx context.Context) (*backup.Record, error) {
 		if f.isClaimed(current) {
 			return nil, f.renewClaim(ctx, current)
 		}
+		if err := f.checkStillFollows(ctx); err != nil {
+			return nil, err
+		}
 		claim := repository.Ownership{ID: f.standbyID, Replaces: f.primaryID}
 		if !f.takeOver.AcceptLoss {
 			// Refuse before the wait, so that an operator can find out what is needed without freezing the primary.
@@ -293,7 +293,7 @@ func (f *Follower) claim(ctx context.Context) (*backup.Record, error) {
 			}
 			claim.FrozenAt = last.Cut
 		}
-		if err := f.users.addUsers(ctx, f.Repository, f.primaryID, false /* enforces */); err != nil {
+		if err := f.users.addUsers(ctx, f.Repository, f.primaryID); err != nil {
 			return nil, err
 		}
 		claim.Users = f.users.choice()
@@ -307,10 +307,26 @@ func (f *Follower) claim(ctx context.Context) (*backup.Record, error) {
 	}
 }
 
+// checkStillFollows refuses a new claim for a standby that is complete, because it can apply no further records.
+func (f *Follower) checkStillFollows(ctx context.Context) error {
+	l, m, err := backup.NewCloser(ctx, backup.StandbyPrefix+f.primaryID, f.Standby)
+	if err != nil {
+		return err
+	}
+	switch isComplete, err := l.StepAll(ctx, m, flotillav1.CloseRequest_CHECK); {
+	case isComplete:
+		return errors.New("an earlier take-over has completed this standby, so it lacks the primary's later writes. " +
+			"To open it as it is, run flotilla take-over with --accept-loss and --ignore-archive")
+	case !errors.Is(err, backup.ErrRefused):
+		return err
+	}
+	return nil
+}
+
 // renewClaim enters the options of this take-over in the claim of an earlier run.
 func (f *Follower) renewClaim(ctx context.Context, claim repository.Ownership) error {
 	f.users.claimed = claim.Users
-	if err := f.users.addUsers(ctx, f.Repository, f.primaryID, false /* enforces */); err != nil {
+	if err := f.users.addUsers(ctx, f.Repository, f.primaryID); err != nil {
 		return err
 	}
 	return f.amendClaim(ctx, func(o *repository.Ownership) {
@@ -366,14 +382,8 @@ func awaitFreeze(ctx context.Context, repo *repository.Repository, last *backup.
 func (f *Follower) awaitFollower(ctx context.Context) (isOpen bool, err error) {
 	lastReport := int64(0)
 	heardAt := time.Now()
-	hasWarned, hasHelped := false, false
+	hasWarned := false
 	for began := heardAt; ; {
-		if f.claimed && !hasHelped && time.Since(began) > enforceAfter {
-			hasHelped = true
-			if err := f.enforceForFollower(ctx); err != nil {
-				return false, err
-			}
-		}
 		if !hasWarned && time.Since(began) > backup.StallReportAfter {
 			hasWarned = true
 			f.Logf("The take-over waits for the follower, which has not finished yet: see its output. " +
@@ -399,17 +409,6 @@ func (f *Follower) awaitFollower(ctx context.Context) (isOpen bool, err error) {
 	}
 }
 
-// enforceForFollower enforces rights, in case the follower waits because it may not, and tells it so.
-func (f *Follower) enforceForFollower(ctx context.Context) error {
-	if f.users.isSettled() {
-		return nil
-	}
-	if err := f.users.addUsers(ctx, f.Repository, f.primaryID, true /* enforces */); err != nil || !f.users.isSettled() {
-		return err
-	}
-	return f.amendClaim(ctx, func(o *repository.Ownership) { o.Users = f.users.choice() })
-}
-
 // isTakenBack reports whether the location is known to belong to the primary.
 func (f *Follower) isTakenBack(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, reportEvery)
@@ -423,7 +422,6 @@ func (f *Follower) awaitOpening(ctx context.Context) error {
 	if isOpen, err := f.awaitFollower(ctx); isOpen || err != nil {
 		return err
 	}
-	f.Logf("No follower runs, so this command reads the archive. That takes about as long as a restore")
 	primary := f.primaryID
 	err := f.Run(ctx)
 	// Run clears f.primaryID if the standby has just opened.

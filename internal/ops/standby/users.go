@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/ops/rights"
@@ -17,10 +18,12 @@ import (
 //  1. The take-over refuses at once if it could not install them.
 //  2. Just before it claims the location, it adds the users. Whoever can write to a location without encryption can forge
 //     both a user and a claim, so a separate follower never adds users from such a location.
+//     The take-over replaces no user yet, and leaves "default" alone, because that might lock the follower out.
 //  3. The claim tells the follower what the operator has chosen, or that nothing is missing any more.
-//  4. Otherwise the follower enforces rights, as its last step before it opens the standby. The take-over leaves that to
-//     it, because enforcing would lock out a follower that has no user yet.
-//  5. A follower that may not set users waits. Then the take-over enforces rights, and says so in the claim.
+//  4. Otherwise the follower installs the rest and enforces rights, as its last step before it opens the standby. The
+//     take-over leaves that to it, because enforcing would lock out a follower that has no user yet.
+//  5. A follower that cannot do so marks the standby as complete, stops reporting, and waits. The take-over then
+//     installs the rights and opens the standby, without reading the archive.
 
 // primaryUsers holds the rights in the primary's newest known record. A follower needs them if the location is lost.
 type primaryUsers struct {
@@ -90,6 +93,8 @@ type usersHandover struct {
 	ordered, claimed repository.UsersChoice
 	// installed is the last result of the method addUsers.
 	installed rights.Result
+	// mayOpen is true once the method install has succeeded.
+	mayOpen bool
 	// advised has the users for which the method advise has last run, and advice is what it has found.
 	advised *backup.RecordedUsers
 	advice  string
@@ -108,12 +113,15 @@ func (h *usersHandover) isSettled() bool {
 	return h.choice() == repository.SkipUsers || h.choice() == repository.UsersInstalled
 }
 
+// mayHaveOldFollower reports whether the follower may be of release 0.8.0, which opens a standby that lacks users.
+func (h *usersHandover) mayHaveOldFollower() bool { return h.standbyMap.Level < protocol.Level9 }
+
 // transfer returns the transfer that the choice asks for. repo may be nil.
 func (h *usersHandover) transfer(repo *repository.Repository) rights.Transfer {
 	source := h.newest()
 	if h.record == nil {
 		// With TLS, assume that the primary kept some certificates out.
-		source = rights.Source{Err: errors.New("this command cannot read the archive"), MayHaveEnforced: h.credentials.Certificate != nil}
+		source = rights.Source{Err: errors.New("this command cannot read the archive"), MayHaveUsers: true, MayHaveEnforced: h.credentials.Certificate != nil}
 	}
 	isWanted := h.choice().Installs(repo)
 	isTrusted := h.ordered.Installs(repo)
@@ -158,20 +166,19 @@ func (h *usersHandover) check(ctx context.Context, repo *repository.Repository, 
 
 // addUsers is the part of a take-over that comes before the follower may open the standby. If nothing is missing
 // afterwards, it changes the choice to UsersInstalled. repo may be nil.
-func (h *usersHandover) addUsers(ctx context.Context, repo *repository.Repository, primary string, enforces bool) error {
+func (h *usersHandover) addUsers(ctx context.Context, repo *repository.Repository, primary string) error {
 	if err := h.check(ctx, repo, primary); err != nil || h.isSettled() {
 		return err
 	}
 	t := h.transfer(repo)
-	t.Enforces, t.WarnsInStatus = t.Enforces && enforces, false
+	t.Enforces, t.WarnsInStatus, t.KeepsExisting = false, false, !h.mayHaveOldFollower()
 	addedCaller := h.installed.AddedCaller
 	h.installed = t.Run(ctx)
 	h.installed.AddedCaller = cmp.Or(h.installed.AddedCaller, addedCaller)
 	if err := h.installed.Exposure(); err != nil && h.installed.Err != nil {
 		return fmt.Errorf("the standby stays closed: %w", rights.WithOverride(err))
 	}
-	// If the users are unknown to this process, the follower may still know them, so it gets its turn first.
-	if h.installed.Summary() != "" || (enforces && t.Source.HasRights() && h.installed.Exposure() == nil) {
+	if h.installed.Summary() != "" {
 		h.claimed = repository.UsersInstalled
 	}
 	return nil
@@ -180,11 +187,11 @@ func (h *usersHandover) addUsers(ctx context.Context, repo *repository.Repositor
 // install is the last step before a standby opens. It returns an error if the standby must stay closed. A take-over prints
 // nothing here, because it reports the end result.
 func (h *usersHandover) install(ctx context.Context, repo *repository.Repository, logf func(string, ...any)) error {
-	if h.choice() == repository.UsersInstalled {
+	if h.mayOpen || h.choice() == repository.UsersInstalled {
+		h.mayOpen = true
 		return nil
 	}
-	t := h.transfer(repo)
-	result := t.Run(ctx)
+	result := h.transfer(repo).Run(ctx)
 	if err := result.Exposure(); err != nil && !h.isSettled() {
 		if h.isTakeOver {
 			return backup.Final(fmt.Errorf("the standby stays closed: %w", rights.WithOverride(err)))
@@ -195,6 +202,7 @@ func (h *usersHandover) install(ctx context.Context, repo *repository.Repository
 	if !h.isTakeOver && ctx.Err() == nil {
 		LogRights(result, logf)
 	}
+	h.mayOpen = true
 	return nil
 }
 

@@ -23,7 +23,7 @@ type usersFlags struct{ installs, skips bool }
 
 func (f *usersFlags) addFlags(c *cobra.Command) {
 	c.Flags().BoolVar(&f.installs, "users", false, "install the old cluster's users, even if the location is not encrypted")
-	c.Flags().BoolVar(&f.skips, "no-users", false, "open the cluster without the old one's users, and do not turn the enforcement of rights on")
+	c.Flags().BoolVar(&f.skips, "no-users", false, "open the cluster without the old one's users; it keeps its own, and a new cluster with TLS still enforces rights")
 }
 
 // choice returns "" if neither flag is set.

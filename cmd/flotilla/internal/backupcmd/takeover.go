@@ -38,7 +38,8 @@ which takes about as long as a restore. If it is interrupted, run it again.
 Before it opens, the standby gets the primary's users that it lacks, and enforces
 rights if the primary did. If the archive is not encrypted, that needs --users, because
 whoever can write to it could add a user. Such an archive has no passwords. Only with
---no-users does the standby open less protected than the primary.`,
+--no-users does the standby open less protected than the primary, or if nobody knows
+the primary's users any more.`,
 		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) (err error) {
 			switch {
