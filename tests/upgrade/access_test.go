@@ -244,7 +244,7 @@ func TestAccessWithOneCommonName(t *testing.T) {
 	ofApp := r.flagsOf(r.ca.NodeWith(t, func(c *x509.Certificate) { c.Subject.CommonName = "n1" }, "app.svc"))
 	r.expect("user set ops on ~* &* +@all", nil, 0)
 	r.expect("put k v", ofApp, 0)
-	r.replace(0, r.current)
+	r.restart(0, r.current)
 	r.waitHealthy()
 	r.expect("get k", r.flagsOf(r.serverCertificate("n1")), 0)
 
