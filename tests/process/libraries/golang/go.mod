@@ -3,7 +3,7 @@ module github.com/flotilla-kv/flotilla/tests/process/libraries/golang
 go 1.27.0
 
 require (
-	github.com/bsm/redislock v0.9.4
+	github.com/bsm/redislock v0.10.0
 	github.com/go-redis/redis_rate/v10 v10.0.1
 	github.com/go-redsync/redsync/v4 v4.18.1
 	github.com/hibiken/asynq v0.26.0
