@@ -94,6 +94,9 @@ const (
 	//   - writes that take a hash for absent if all its fields have expired
 	//   - the names of the nodes' certificates, and rights that are enforced with TLS
 	//   - the password of the user default at the gRPC port without TLS
+	//   - backup locations that the config group remembers
+	//   - newer users that nodes bring into a recovered config group
+	//   - the quarantine of a moved shard that differs from its old copies
 	Level9 = 9
 )
 
