@@ -13,11 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Quarantines is the operator's side of a node's shards in quarantine, and implements the service of that name.
-type Quarantines struct {
-	flotillav1.UnimplementedQuarantinesServer
-	Server *Server
-}
+// Migration is the Migration service of a node: Server.Pull, and the operator's side of quarantines.
+type Migration struct{ *Server }
 
 // quarantinedImports returns the moves into the group whose shards are in quarantine.
 func (g *group) quarantinedImports() (quarantined []machine.ImportStatus) {
@@ -29,23 +26,22 @@ func (g *group) quarantinedImports() (quarantined []machine.ImportStatus) {
 	return quarantined
 }
 
-// Advice returns a line for each shard in quarantine, in the groups that this node leads.
-func (x Quarantines) Advice() (lines []string) {
-	for _, g := range x.Server.movingGroups() {
+// QuarantinedShards returns a line of advice for each shard in quarantine, in the groups that this node leads.
+func (s Migration) QuarantinedShards() (lines []string) {
+	for _, g := range s.movingGroups() {
 		if !g.leads() {
 			continue
 		}
-		for _, move := range g.quarantinedImports() {
+		for _, x := range g.quarantinedImports() {
 			lines = append(lines, fmt.Sprintf("shard %d is in quarantine, and requests for its keys fail, because move %d has changed its data: "+
-				"`flotilla shard serve %[1]d` serves it as it is, and deletes nothing; read its --help first", move.Shard, move.Record.Migration))
+				"`flotilla shard serve %[1]d` serves it as it is, and deletes nothing; read its --help first", x.Shard, x.Record.Migration))
 		}
 	}
 	return lines
 }
 
-// ServeShard implements flotillav1.QuarantinesServer.
-func (x Quarantines) ServeShard(ctx context.Context, q *flotillav1.ServeShardRequest) (*flotillav1.ServeShardResponse, error) {
-	s := x.Server
+// ServeShard ends the quarantine of a shard; see the Migration service.
+func (s Migration) ServeShard(ctx context.Context, q *flotillav1.ServeShardRequest) (*flotillav1.ServeShardResponse, error) {
 	switch shards := uint64(s.options.Shards()); {
 	case shards == 0 || s.options.Pull == nil:
 		return nil, grpcstatus.Error(codes.Unavailable, "the node does not belong to a cluster yet")
@@ -56,7 +52,7 @@ func (x Quarantines) ServeShard(ctx context.Context, q *flotillav1.ServeShardReq
 	release := &flotillav1.PullRequest{ClusterId: s.options.ClusterID(), Group: owner, Shard: q.GetShard(), Want: flotillav1.PullRequest_WANT_RELEASE}
 	answer := make(chan *flotillav1.PullResponse, 1)
 	s.options.Pull(release, func(r *flotillav1.PullResponse) { answer <- r })
-	switch r, err := await(ctx, s, answer); {
+	switch r, err := await(ctx, s.Server, answer); {
 	case err != nil:
 		return nil, err
 	case r.GetCode() == flotillav1.Code_INVALID:

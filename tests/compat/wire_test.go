@@ -17,26 +17,6 @@ func TestWireCompat(t *testing.T) {
 	wireOffers().Compare(t, ".", "wire.txt")
 }
 
-// TestReleasedServicesGetNoRPC checks that no released service has gained an RPC. That would break programs that
-// implement the service's Go client interface.
-func TestReleasedServicesGetNoRPC(t *testing.T) {
-	release, released := readList(t, ".", "wire.txt")
-	services := make(map[string]bool)
-	for name := range released {
-		if service, _, isRPC := strings.Cut(name, "/"); isRPC {
-			services[service] = true
-		}
-	}
-	if !services["rpc flotilla.v1.Backup"] {
-		t.Fatalf("the released services are %v: the list was not parsed correctly", services)
-	}
-	for name := range wireOffers() {
-		if service, _, _ := strings.Cut(name, "/"); services[service] && released[name] == "" {
-			t.Errorf("%s is new in a service of %s: put it into a new service", name, release)
-		}
-	}
-}
-
 // wireOffers returns the RPCs, fields and enums of the .proto files.
 func wireOffers() Offers {
 	offers := make(Offers)

@@ -470,7 +470,7 @@ func TestTheLastGoodCopiesAreKept(t *testing.T) {
 		m.watch = func() {
 			m.tamperWithTarget(func(replica) bool { return true })
 			n := w.leader(m.targetGroup)
-			if m.reachedStep == stepServed && n != nil && !isFound && len(shardkv.Quarantines{Server: n.kv}.Advice()) > 0 {
+			if m.reachedStep == stepServed && n != nil && !isFound && len(shardkv.Migration{Server: n.kv}.QuarantinedShards()) > 0 {
 				isFound = true
 				w.after(2*time.Second, func() {
 					n.crash()

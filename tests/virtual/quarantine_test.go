@@ -83,7 +83,7 @@ func withDifferingMove(t *testing.T, nodes *nodetest.Cluster, toHigher bool) dif
 
 func (m differingMove) serve(node int) {
 	m.t.Helper()
-	_, err := flotillav1.NewQuarantinesClient(m.Conn(node)).ServeShard(m.t.Context(), &flotillav1.ServeShardRequest{Shard: m.shard})
+	_, err := flotillav1.NewMigrationClient(m.Conn(node)).ServeShard(m.t.Context(), &flotillav1.ServeShardRequest{Shard: m.shard})
 	mustSucceed(m.t, err)
 }
 

@@ -1208,10 +1208,9 @@ const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\x04kind\x18\x01 \x01(\rR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x14\n" +
 	"\x05there\x18\x03 \x01(\bR\x05there\x12\x16\n" +
-	"\x06stored\x18\x04 \x01(\fR\x06stored2H\n" +
+	"\x06stored\x18\x04 \x01(\fR\x06stored2\x97\x01\n" +
 	"\tMigration\x12;\n" +
-	"\x04Pull\x12\x18.flotilla.v1.PullRequest\x1a\x19.flotilla.v1.PullResponse2\\\n" +
-	"\vQuarantines\x12M\n" +
+	"\x04Pull\x12\x18.flotilla.v1.PullRequest\x1a\x19.flotilla.v1.PullResponse\x12M\n" +
 	"\n" +
 	"ServeShard\x12\x1e.flotilla.v1.ServeShardRequest\x1a\x1f.flotilla.v1.ServeShardResponseB<Z:github.com/flotilla-kv/flotilla/api/flotilla/v1;flotillav1b\x06proto3"
 
@@ -1265,9 +1264,9 @@ var file_flotilla_v1_migration_proto_depIdxs = []int32{
 	14, // 15: flotilla.v1.TxnDecision.verdict:type_name -> flotilla.v1.Txn.Verdict
 	13, // 16: flotilla.v1.TxnDecision.participants:type_name -> flotilla.v1.TxnNumber
 	5,  // 17: flotilla.v1.Migration.Pull:input_type -> flotilla.v1.PullRequest
-	3,  // 18: flotilla.v1.Quarantines.ServeShard:input_type -> flotilla.v1.ServeShardRequest
+	3,  // 18: flotilla.v1.Migration.ServeShard:input_type -> flotilla.v1.ServeShardRequest
 	6,  // 19: flotilla.v1.Migration.Pull:output_type -> flotilla.v1.PullResponse
-	4,  // 20: flotilla.v1.Quarantines.ServeShard:output_type -> flotilla.v1.ServeShardResponse
+	4,  // 20: flotilla.v1.Migration.ServeShard:output_type -> flotilla.v1.ServeShardResponse
 	19, // [19:21] is the sub-list for method output_type
 	17, // [17:19] is the sub-list for method input_type
 	17, // [17:17] is the sub-list for extension type_name
@@ -1289,7 +1288,7 @@ func file_flotilla_v1_migration_proto_init() {
 			NumEnums:      3,
 			NumMessages:   9,
 			NumExtensions: 0,
-			NumServices:   2,
+			NumServices:   1,
 		},
 		GoTypes:           file_flotilla_v1_migration_proto_goTypes,
 		DependencyIndexes: file_flotilla_v1_migration_proto_depIdxs,

@@ -19,7 +19,8 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Migration_Pull_FullMethodName = "/flotilla.v1.Migration/Pull"
+	Migration_Pull_FullMethodName       = "/flotilla.v1.Migration/Pull"
+	Migration_ServeShard_FullMethodName = "/flotilla.v1.Migration/ServeShard"
 )
 
 // MigrationClient is the client API for Migration service.
@@ -31,6 +32,9 @@ type MigrationClient interface {
 	// Pull responds only from applied state. If a request needs a log entry, the response waits until that is applied.
 	// A repeated request returns the same data or more.
 	Pull(ctx context.Context, in *PullRequest, opts ...grpc.CallOption) (*PullResponse, error)
+	// ServeShard ends the quarantine of a moved shard that differs from its old copies, and keeps those. Operators call
+	// it at any node. It does not need the config group, and may be repeated.
+	ServeShard(ctx context.Context, in *ServeShardRequest, opts ...grpc.CallOption) (*ServeShardResponse, error)
 }
 
 type migrationClient struct {
@@ -51,6 +55,16 @@ func (c *migrationClient) Pull(ctx context.Context, in *PullRequest, opts ...grp
 	return out, nil
 }
 
+func (c *migrationClient) ServeShard(ctx context.Context, in *ServeShardRequest, opts ...grpc.CallOption) (*ServeShardResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ServeShardResponse)
+	err := c.cc.Invoke(ctx, Migration_ServeShard_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // MigrationServer is the server API for Migration service.
 // All implementations must embed UnimplementedMigrationServer
 // for forward compatibility.
@@ -60,6 +74,9 @@ type MigrationServer interface {
 	// Pull responds only from applied state. If a request needs a log entry, the response waits until that is applied.
 	// A repeated request returns the same data or more.
 	Pull(context.Context, *PullRequest) (*PullResponse, error)
+	// ServeShard ends the quarantine of a moved shard that differs from its old copies, and keeps those. Operators call
+	// it at any node. It does not need the config group, and may be repeated.
+	ServeShard(context.Context, *ServeShardRequest) (*ServeShardResponse, error)
 	mustEmbedUnimplementedMigrationServer()
 }
 
@@ -72,6 +89,9 @@ type UnimplementedMigrationServer struct{}
 
 func (UnimplementedMigrationServer) Pull(context.Context, *PullRequest) (*PullResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Pull not implemented")
+}
+func (UnimplementedMigrationServer) ServeShard(context.Context, *ServeShardRequest) (*ServeShardResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ServeShard not implemented")
 }
 func (UnimplementedMigrationServer) mustEmbedUnimplementedMigrationServer() {}
 func (UnimplementedMigrationServer) testEmbeddedByValue()                   {}
@@ -112,6 +132,24 @@ func _Migration_Pull_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Migration_ServeShard_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ServeShardRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MigrationServer).ServeShard(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Migration_ServeShard_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MigrationServer).ServeShard(ctx, req.(*ServeShardRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Migration_ServiceDesc is the grpc.ServiceDesc for Migration service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -123,115 +161,9 @@ var Migration_ServiceDesc = grpc.ServiceDesc{
 			MethodName: "Pull",
 			Handler:    _Migration_Pull_Handler,
 		},
-	},
-	Streams:  []grpc.StreamDesc{},
-	Metadata: "flotilla/v1/migration.proto",
-}
-
-const (
-	Quarantines_ServeShard_FullMethodName = "/flotilla.v1.Quarantines/ServeShard"
-)
-
-// QuarantinesClient is the client API for Quarantines service.
-//
-// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
-//
-// Quarantines has the orders for moved shards that differ from their old copies. Any node accepts them.
-type QuarantinesClient interface {
-	// ServeShard ends the quarantine of a shard, and keeps its old copies. It does not need the config group, and may be
-	// repeated.
-	ServeShard(ctx context.Context, in *ServeShardRequest, opts ...grpc.CallOption) (*ServeShardResponse, error)
-}
-
-type quarantinesClient struct {
-	cc grpc.ClientConnInterface
-}
-
-func NewQuarantinesClient(cc grpc.ClientConnInterface) QuarantinesClient {
-	return &quarantinesClient{cc}
-}
-
-func (c *quarantinesClient) ServeShard(ctx context.Context, in *ServeShardRequest, opts ...grpc.CallOption) (*ServeShardResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ServeShardResponse)
-	err := c.cc.Invoke(ctx, Quarantines_ServeShard_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-// QuarantinesServer is the server API for Quarantines service.
-// All implementations must embed UnimplementedQuarantinesServer
-// for forward compatibility.
-//
-// Quarantines has the orders for moved shards that differ from their old copies. Any node accepts them.
-type QuarantinesServer interface {
-	// ServeShard ends the quarantine of a shard, and keeps its old copies. It does not need the config group, and may be
-	// repeated.
-	ServeShard(context.Context, *ServeShardRequest) (*ServeShardResponse, error)
-	mustEmbedUnimplementedQuarantinesServer()
-}
-
-// UnimplementedQuarantinesServer must be embedded to have
-// forward compatible implementations.
-//
-// NOTE: this should be embedded by value instead of pointer to avoid a nil
-// pointer dereference when methods are called.
-type UnimplementedQuarantinesServer struct{}
-
-func (UnimplementedQuarantinesServer) ServeShard(context.Context, *ServeShardRequest) (*ServeShardResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ServeShard not implemented")
-}
-func (UnimplementedQuarantinesServer) mustEmbedUnimplementedQuarantinesServer() {}
-func (UnimplementedQuarantinesServer) testEmbeddedByValue()                     {}
-
-// UnsafeQuarantinesServer may be embedded to opt out of forward compatibility for this service.
-// Use of this interface is not recommended, as added methods to QuarantinesServer will
-// result in compilation errors.
-type UnsafeQuarantinesServer interface {
-	mustEmbedUnimplementedQuarantinesServer()
-}
-
-func RegisterQuarantinesServer(s grpc.ServiceRegistrar, srv QuarantinesServer) {
-	// If the following call panics, it indicates UnimplementedQuarantinesServer was
-	// embedded by pointer and is nil.  This will cause panics if an
-	// unimplemented method is ever invoked, so we test this at initialization
-	// time to prevent it from happening at runtime later due to I/O.
-	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
-		t.testEmbeddedByValue()
-	}
-	s.RegisterService(&Quarantines_ServiceDesc, srv)
-}
-
-func _Quarantines_ServeShard_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ServeShardRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(QuarantinesServer).ServeShard(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Quarantines_ServeShard_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(QuarantinesServer).ServeShard(ctx, req.(*ServeShardRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-// Quarantines_ServiceDesc is the grpc.ServiceDesc for Quarantines service.
-// It's only intended for direct use with grpc.RegisterService,
-// and not to be introspected or modified (even as a copy)
-var Quarantines_ServiceDesc = grpc.ServiceDesc{
-	ServiceName: "flotilla.v1.Quarantines",
-	HandlerType: (*QuarantinesServer)(nil),
-	Methods: []grpc.MethodDesc{
 		{
 			MethodName: "ServeShard",
-			Handler:    _Quarantines_ServeShard_Handler,
+			Handler:    _Migration_ServeShard_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -96,8 +96,8 @@ func (c *Client) MoveShard(ctx context.Context, order *flotillav1.MoveShardReque
 
 // ServeShard ends the quarantine of a shard, if it is in one.
 func (c *Client) ServeShard(ctx context.Context, shard uint64) error {
-	_, err := CallService(ctx, c, c.timeoutPerServer(), flotillav1.NewQuarantinesClient,
-		func(ctx context.Context, stub flotillav1.QuarantinesClient) (*flotillav1.ServeShardResponse, error) {
+	_, err := CallService(ctx, c, c.timeoutPerServer(), flotillav1.NewMigrationClient,
+		func(ctx context.Context, stub flotillav1.MigrationClient) (*flotillav1.ServeShardResponse, error) {
 			return stub.ServeShard(ctx, &flotillav1.ServeShardRequest{Shard: shard})
 		})
 	return err

@@ -75,7 +75,7 @@ var methods = map[string]permission{
 	v1.Holds_ResumeMoves_FullMethodName:    needChange,
 	v1.Holds_CancelAllMoves_FullMethodName: needChange,
 
-	v1.Quarantines_ServeShard_FullMethodName: needChange,
+	v1.Migration_ServeShard_FullMethodName: needChange,
 
 	v1.Usage_GetUsage_FullMethodName:    needStatus,
 	v1.Usage_SampleUsage_FullMethodName: needNode,
