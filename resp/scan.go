@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/cursors"
 	"github.com/flotilla-kv/flotilla/internal/keys/glob"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
@@ -233,4 +235,25 @@ func runRandomKey(j *job) {
 		}
 	}
 	j.reply(reply.Null())
+}
+
+// runCollectionScan runs HSCAN, SSCAN or ZSCAN.
+func runCollectionScan(j *job) {
+	// If the cursor is invalid, the leader returns the error.
+	if cursor, ok := commands.ParseCursor(j.arg(2)); ok && j.exec == nil {
+		j.slot.outageCursor = cmp.Or(cursor, keyspace.StartCursor(j.c.server.level()))
+		j.slot.isBriefScan = !asksForLargePage(j.args[3:])
+	}
+	runAtLeader(j)
+}
+
+// asksForLargePage reports whether the options of a scan have a large COUNT. Such a step keeps the time of other
+// commands, because it might never succeed within scanWait.
+func asksForLargePage(options [][]byte) bool {
+	for i := 1; i < len(options); i++ {
+		if count, _ := syntax.ParseInt(options[i]); syntax.IsWord(options[i-1], "count") && count > shardscan.CountMax {
+			return true
+		}
+	}
+	return false
 }

@@ -8,11 +8,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/refusals"
-	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
-	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -39,27 +35,6 @@ func isOutage(m *shardmap.Map, shard shardmap.ShardID, resp *flotillav1.Response
 
 func scanPage(cursor uint64, elements [][]byte) reply.Reply {
 	return reply.Array(reply.Text(strconv.FormatUint(cursor, 10)), reply.Bulks(elements))
-}
-
-// runCollectionScan runs HSCAN, SSCAN or ZSCAN.
-func runCollectionScan(j *job) {
-	// If the cursor is invalid, the leader returns the error.
-	if cursor, ok := commands.ParseCursor(j.arg(2)); ok && j.exec == nil {
-		j.slot.outageCursor = cmp.Or(cursor, keyspace.StartCursor(j.c.server.level()))
-		j.slot.isBriefScan = !asksForLargePage(j.args[3:])
-	}
-	runAtLeader(j)
-}
-
-// asksForLargePage reports whether the options of a scan have a large COUNT. Such a step keeps the time of other
-// commands, because it might never succeed within scanWait.
-func asksForLargePage(options [][]byte) bool {
-	for i := 1; i < len(options); i++ {
-		if count, _ := syntax.ParseInt(options[i]); syntax.IsWord(options[i-1], "count") && count > shardscan.CountMax {
-			return true
-		}
-	}
-	return false
 }
 
 func (r *request) hasOnlyBriefScans() bool {
