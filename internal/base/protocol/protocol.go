@@ -93,6 +93,7 @@ const (
 	//   - virtual etcds that no write or clear of a client can change
 	//   - writes that take a hash for absent if all its fields have expired
 	//   - the names of the nodes' certificates, and rights that are enforced with TLS
+	//   - the deleted users of the cluster that a restored cluster or a standby succeeds
 	//   - the password of the user default at the gRPC port without TLS
 	//   - backup locations that the config group remembers
 	//   - newer users that nodes bring into a recovered config group
