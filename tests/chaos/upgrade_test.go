@@ -15,7 +15,7 @@ import (
 // equal share of the time, and so does the new feature level. The load continues while nodes are replaced and the
 // level rises.
 func TestUpgrade(t *testing.T) {
-	seed, release := chosenSeed(), releases.All[len(releases.All)-1]
+	seed, release := chosenSeed(), releases.Latest()
 	replay := fmt.Sprintf("make run NAME=chaos-upgrade ARGS='-duration %v -nodes %d -chaos.seed %d -chaos.network %s'", *duration, *nodes, seed,
 		*networkKind)
 	r := newRunner(t, clusterOptions{nodes: *nodes, binary: release.Binary(t, "chaos")}, replay)

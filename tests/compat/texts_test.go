@@ -54,8 +54,7 @@ func TestMatchedTextsKeepTheirWords(t *testing.T) {
 
 // The patterns must not be adapted to a new wording. 0.6.0 is the last release that has no kinds.
 func TestMatchedTextsAreThoseOfTheRelease(t *testing.T) {
-	i := slices.IndexFunc(releases.All, func(r releases.Release) bool { return r.Version == "0.6.0" })
-	root := releases.All[i].Source(t)
+	root := releases.Named("0.6.0").Source(t)
 	var released []string
 	for pkg := range matchedTexts {
 		if pkg == "shardctrler/internal/planner" {

@@ -16,7 +16,7 @@ import (
 )
 
 // latestRelease returns the release with which this build is compared by default.
-func latestRelease() releases.Release { return releases.All[len(releases.All)-1] }
+func latestRelease() releases.Release { return releases.Latest() }
 
 // build is a binary of Flotilla.
 type build struct {

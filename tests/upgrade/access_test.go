@@ -37,7 +37,7 @@ type accessRoll struct {
 }
 
 func beginAccessRoll(t *testing.T, ca *tlstest.CA, nodes int, nodeFlags ...string) *accessRoll {
-	release := releases.All[slices.IndexFunc(releases.All, func(r releases.Release) bool { return r.Version == "0.8.0" })]
+	release := releases.Named("0.8.0")
 	r := &accessRoll{release: release, old: releasedBuild(t, release), current: currentBuild(t), ca: ca}
 	newCluster(t, slices.Repeat([]build{r.old}, nodes), cluster.Shape{Shards: 16, Groups: 2, Replicas: nodes}, func(c *mixedCluster) {
 		r.mixedCluster = c

@@ -95,7 +95,7 @@ func TestStandby(t *testing.T) {
 // it, and follow its archive. Neither build installs users from a location without encryption unless it is told to.
 func TestTheLastReleaseUsesBackupsWithUsers(t *testing.T) {
 	t.Parallel()
-	old, current := releasedBuild(t, releases.All[len(releases.All)-1]), currentBuild(t)
+	old, current := releasedBuild(t, releases.Latest()), currentBuild(t)
 	dir := filepath.Join(t.TempDir(), "backups")
 	data := newSource(t, old)
 	primary := data.c
@@ -145,7 +145,7 @@ func TestTheLastReleaseUsesBackupsWithUsers(t *testing.T) {
 // release, the last one restores that until the upgrade is finished. Then it refuses, and leaves its cluster open.
 func TestBackupsOfThisBuildRestoreWithTheLastRelease(t *testing.T) {
 	t.Parallel()
-	old, dir := releasedBuild(t, releases.All[len(releases.All)-1]), filepath.Join(t.TempDir(), "backups")
+	old, dir := releasedBuild(t, releases.Latest()), filepath.Join(t.TempDir(), "backups")
 	source := newCluster(t, []build{old}, copyShape)
 	source.restart(0, currentBuild(t))
 	source.MustRun("put", "greeting", "hello")

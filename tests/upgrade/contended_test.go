@@ -4,7 +4,6 @@ package upgrade
 
 import (
 	"math/rand/v2"
-	"slices"
 	"testing"
 	"time"
 
@@ -18,7 +17,7 @@ import (
 // nor stale fetches. It uses the Redis ports of both builds. Each build leads all groups for a while, and then they share
 // them. Meanwhile hot shards move, and leaders are killed.
 func TestContendedHistoriesOnMixedNodes(t *testing.T) {
-	old := releasedBuild(t, releases.All[slices.IndexFunc(releases.All, func(r releases.Release) bool { return r.Version == "0.7.0" })])
+	old := releasedBuild(t, releases.Named("0.7.0"))
 	const oldNode, newNode, otherOldNode = 0, 1, 2
 	const firstGroup = 2
 	c := newCluster(t, []build{old, currentBuild(t), old}, cluster.Shape{Shards: 16, Groups: 3})

@@ -83,9 +83,9 @@ func (c *mixedCluster) finishScans(when string, scans []*openScan, cursorEnd uin
 	}
 }
 
-// TestCursorsThroughAnUpgrade passes cursors between the last release and this build, and across the end of the upgrade.
+// TestCursorsThroughAnUpgrade passes cursors between 0.7.0 and this build, and across the end of the upgrade.
 func TestCursorsThroughAnUpgrade(t *testing.T) {
-	old, current := releasedBuild(t, releases.All[len(releases.All)-1]), currentBuild(t)
+	old, current := releasedBuild(t, releases.Named("0.7.0")), currentBuild(t)
 	c := newCluster(t, []build{old, old, old}, cluster.Shape{Shards: 16, Groups: 4})
 	var pairs, members []any
 	var scored []redis.Z

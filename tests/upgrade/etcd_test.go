@@ -5,7 +5,6 @@ package upgrade
 import (
 	"encoding/json"
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 
@@ -19,7 +18,7 @@ import (
 // TestEtcdSettingsWaitForLevel8 checks that a leader of 0.7.0 is never sent the settings that it would ignore, and that
 // an etcd which it has written compacts itself after the upgrade.
 func TestEtcdSettingsWaitForLevel8(t *testing.T) {
-	old := releasedBuild(t, releases.All[slices.IndexFunc(releases.All, func(r releases.Release) bool { return r.Version == "0.7.0" })])
+	old := releasedBuild(t, releases.Named("0.7.0"))
 	c := newCluster(t, []build{old}, cluster.Shape{Shards: 4, Groups: 1, Replicas: 1})
 	c.MustRun("etcd", "create", "default")
 	kv := c.etcd()

@@ -30,7 +30,7 @@ type mixedSet struct {
 
 // newMixedSet starts old workers, and a caller of each build.
 func newMixedSet(t *testing.T, workers int) *mixedSet {
-	release := releases.All[slices.IndexFunc(releases.All, func(r releases.Release) bool { return r.Version == "0.6.0" })]
+	release := releases.Named("0.6.0")
 	s := &mixedSet{t: t, old: partitioned.ReleasedProgram(t, release), present: partitioned.PresentProgram(t)}
 	s.Service = partitioned.New(t, partitioned.ShortTTL)
 	for range workers {

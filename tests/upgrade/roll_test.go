@@ -18,7 +18,7 @@ import (
 // that release write continuously, and shards move. No request may fail, nothing may be lost, and all replicas must
 // end up equal. Before the upgrade, the current client runs against the old nodes.
 func TestRoll(t *testing.T) {
-	newest := releases.All[len(releases.All)-1]
+	newest := releases.Latest()
 	r := beginRoll(t, releasedBuild(t, newest), loadProgram(t, newest))
 	r.checkLaneOrder()
 	r.rollTo(currentBuild(t))

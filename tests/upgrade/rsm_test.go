@@ -10,7 +10,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
@@ -22,7 +21,7 @@ import (
 // package rsm to the current build, back, and forward again. While one process is down, the other two must work
 // together.
 func TestTheBankIsUpgradedAndGoesBack(t *testing.T) {
-	firstRelease := releases.All[slices.IndexFunc(releases.All, func(r releases.Release) bool { return r.Version == "0.4.0" })]
+	firstRelease := releases.Named("0.4.0")
 	old := firstRelease.BuildProgram(t, filepath.Join(firstRelease.Source(t), "examples/bank"))
 	current := filepath.Join(t.TempDir(), "bank")
 	if out, err := exec.Command("go", "build", "-o", current, "../../examples/bank").CombinedOutput(); err != nil {

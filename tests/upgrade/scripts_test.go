@@ -13,7 +13,7 @@ import (
 // TestScriptsThroughAnUpgrade calls scripts at a new node: with old leaders, and after the upgrade has finished.
 func TestScriptsThroughAnUpgrade(t *testing.T) {
 	const keys = 24
-	old, current := releasedBuild(t, releases.All[len(releases.All)-1]), currentBuild(t)
+	old, current := releasedBuild(t, releases.Named("0.7.0")), currentBuild(t)
 	c := newCluster(t, []build{old, old, old}, cluster.Shape{Shards: 16, Groups: 3, Replicas: 1})
 	callAll := func(want int) {
 		c.waitHealthy()

@@ -15,7 +15,7 @@ import (
 // must return the members in the same order, whatever their releases are.
 func TestSetsThroughAnUpgrade(t *testing.T) {
 	const sets, attemptsMax = 24, 5
-	old, current := releasedBuild(t, releases.All[len(releases.All)-1]), currentBuild(t)
+	old, current := releasedBuild(t, releases.Named("0.7.0")), currentBuild(t)
 	c := newCluster(t, []build{old, old, old}, cluster.Shape{Shards: 16, Groups: 3, Replicas: 1})
 	c.restart(c.LeaderOf("count"), current)
 	c.waitHealthy()

@@ -3,7 +3,6 @@
 package upgrade
 
 import (
-	"slices"
 	"strings"
 	"testing"
 
@@ -13,7 +12,7 @@ import (
 
 // TestUsageNamesOldLeaders asks a new and an old node of a cluster in which each node leads one group.
 func TestUsageNamesOldLeaders(t *testing.T) {
-	old := releasedBuild(t, releases.All[slices.IndexFunc(releases.All, func(r releases.Release) bool { return r.Version == "0.6.0" })])
+	old := releasedBuild(t, releases.Named("0.6.0"))
 	c := newCluster(t, []build{old, old, old}, cluster.Shape{Shards: 16, Groups: 3, Replicas: 1})
 	c.restart(0, currentBuild(t))
 	c.waitHealthy()

@@ -31,7 +31,7 @@ func forUsers(t *testing.T, packages []*types.Package) []*types.Package {
 // source.
 func TestReleasedAPI(t *testing.T) {
 	knownExceptions := readExceptions(t, "exceptions.txt")
-	root, latest := releases.Root(t), releases.All[len(releases.All)-1]
+	root, latest := releases.Root(t), releases.Latest()
 	externalImporter := dependencies(t, root)
 	current, err := load(t, os.DirFS(root), externalImporter)
 	if err != nil {

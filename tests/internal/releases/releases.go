@@ -15,6 +15,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -40,6 +41,14 @@ var All = []Release{
 	{Version: "0.6.0", Commit: "0c635c18b7c25de3eb3348dd4cde1fdd9114eac8", Level: 6},
 	{Version: "0.7.0", Commit: "847bfaf68aef52df98f0ca82202d7e794e83e162", Level: 7},
 	{Version: "0.8.0", Commit: "81929e144deafb9fea6c94bc36e822552f64295a", Level: 8},
+}
+
+// Latest returns the last release.
+func Latest() Release { return All[len(All)-1] }
+
+// Named returns the release with a version. It panics if there is none.
+func Named(version string) Release {
+	return All[slices.IndexFunc(All, func(r Release) bool { return r.Version == version })]
 }
 
 // buildMu prevents concurrent tests from building the same release twice.
