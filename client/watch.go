@@ -110,9 +110,11 @@ func watchMistakes(options []WatchOption, isPrefix bool) (ms mistakes) {
 			ms = append(ms, nilOption)
 			continue
 		}
-		starts++
 		s := watchSpec{start: flotillav1.WatchFrom_NOW}
 		o(&s)
+		if s.hasToken || s.start != flotillav1.WatchFrom_NOW {
+			starts++
+		}
 		isFromVersion := s.start == flotillav1.WatchFrom_AFTER
 		ms.addIf(isPrefix && isFromVersion && s.version == 0, "FromVersion is for a single key: with 0, a prefix is watched from its first change ever")
 	}
