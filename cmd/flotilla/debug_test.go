@@ -48,8 +48,9 @@ func TestADebugBundle(t *testing.T) {
 			o.Millicores = 500
 		}
 		c.Bootstrap(3, smallShape)
+		c.flags = loginWith(t, secret)
 		c.mustRun("put "+secret+" "+secret, "user set app on >"+secret+" ~"+secret+"* +get", "settings set replace-after 77m")
-		kv := c.Client()
+		kv := c.ClientWithPassword(secret)
 		for range 1000 {
 			_, err := kv.Get(t.Context(), secret)
 			c.noError(err)

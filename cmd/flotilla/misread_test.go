@@ -73,6 +73,19 @@ func TestNumbersInAllFlags(t *testing.T) {
 	}
 }
 
+func TestAnEmptyVariableRemovesNoProtection(t *testing.T) {
+	for _, line := range []string{
+		"start --resp-password", "start --resp-password-file", "start --http-password-file", "start --gossip-key-file",
+		"backup create dir --key-file", "backup archive dir --key-file", "backup restore dir --cluster", "backup verify dir --backup",
+	} {
+		args := strings.Fields(line)
+		want := args[len(args)-1] + " is empty"
+		if code, _, stderr := runCommand(t, append(args, "", "--server", closedPort)...); code != exitUsage || !strings.Contains(stderr, want) {
+			t.Errorf("%s: exit %d, %q; want %q", line, code, stderr, want)
+		}
+	}
+}
+
 func TestAnUnknownClientZoneGetsAWarning(t *testing.T) {
 	for zone, want := range map[string]string{`"a"`: `FLOTILLA_CLIENT_ZONE="\"a\"" has no effect`, " ": ""} {
 		t.Setenv("FLOTILLA_CLIENT_ZONE", zone)

@@ -117,7 +117,7 @@ once.`,
 	add("rights", "Manage users and their rights:", usercmd.NewUserCommand(g), usercmd.NewAccessCommand(g))
 	add("measure", "Measure and verify:", measurecmd.NewBenchCommand(g), measurecmd.NewCheckCommand(g), measurecmd.NewVerifyCommand(g))
 	root.AddCommand(newVersionCommand(g))
-	cli.UseDecimalFlags(root)
+	cli.GuardFlags(root)
 	root.SetVersionTemplate("{{.Version}}\n")
 	return root
 }

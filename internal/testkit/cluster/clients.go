@@ -76,6 +76,12 @@ func (c *Cluster) ClientInZone(zone string) *client.Client {
 	return c.client(client.Options{PreferZone: zone}, c.TLS, nil)
 }
 
+// ClientWithPassword is like Client, for a cluster whose user default has a password.
+func (c *Cluster) ClientWithPassword(password string) *client.Client {
+	c.t.Helper()
+	return c.client(client.Options{Password: password}, c.TLS, nil)
+}
+
 func (c *Cluster) client(o client.Options, config *tls.Config, nodes []int) *client.Client {
 	c.t.Helper()
 	o.Timeout = wait.Deadline

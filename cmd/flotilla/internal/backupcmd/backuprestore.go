@@ -64,7 +64,7 @@ serves need --at or --backup.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			ctx := c.Context()
 			isLive, err := live.parse(c)
-			if err = cmp.Or(err, point.check(c)); err != nil {
+			if err = cmp.Or(err, point.check()); err != nil {
 				return err
 			}
 			choice, err := users.choice()

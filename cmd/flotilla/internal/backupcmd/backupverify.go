@@ -41,7 +41,7 @@ read once.`,
 			if all && (point.name != "" || point.timeText != "") {
 				return cli.Usagef("--all cannot be used with --backup or --at")
 			}
-			if err := point.check(c); err != nil {
+			if err := point.check(); err != nil {
 				return err
 			}
 			repo, err := location.open(c.Context(), args[0])

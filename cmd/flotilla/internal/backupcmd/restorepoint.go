@@ -49,13 +49,7 @@ func (m *RestorePoint) addFlags(c *cobra.Command) {
 }
 
 // check returns an error if the flags are wrong, whatever the location has.
-func (m *RestorePoint) check(c *cobra.Command) error {
-	for _, name := range []string{"at", "backup"} {
-		// An empty variable in a script would select the newest data, which may include the mistake that is to be undone.
-		if flag := c.Flags().Lookup(name); flag.Changed && flag.Value.String() == "" {
-			return cli.Usagef("--%s is empty: give it a value, or leave it out", name)
-		}
-	}
+func (m *RestorePoint) check() error {
 	if m.name != "" && m.timeText != "" {
 		return cli.Usagef("--backup and --at cannot be used together")
 	}

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"regexp"
@@ -35,15 +36,38 @@ func (f decimalFlag) Set(text string) error {
 	return f.Value.Set(leadingZeros.ReplaceAllString(text, "$1$2"))
 }
 
-// UseDecimalFlags makes each integer flag of a command and its subcommands a decimalFlag.
-func UseDecimalFlags(c *cobra.Command) {
+// flagsThatProtect lose their protection, or select other data, if they are left out. In a script, a variable that is not
+// set must not do that.
+var flagsThatProtect = []string{
+	"key-file", "gossip-key-file", "password-file", "resp-password", "resp-password-file", "http-password-file",
+	"at", "backup", "cluster",
+}
+
+var errEmptyFlag = errors.New("is empty: give it a value, or leave it out")
+
+// nonEmptyFlag is a flag that refuses the empty string.
+type nonEmptyFlag struct{ pflag.Value }
+
+// Set implements pflag.Value.
+func (f nonEmptyFlag) Set(text string) error {
+	if text == "" {
+		return errEmptyFlag
+	}
+	return f.Value.Set(text)
+}
+
+// GuardFlags keeps the flags of a command and its subcommands from misreading leading zeros and empty values.
+func GuardFlags(c *cobra.Command) {
 	c.Flags().VisitAll(func(f *pflag.Flag) {
-		if kind := strings.TrimRight(f.Value.Type(), "0123456789"); kind == "int" || kind == "uint" {
+		switch kind := strings.TrimRight(f.Value.Type(), "0123456789"); {
+		case kind == "int" || kind == "uint":
 			f.Value = decimalFlag{f.Value}
+		case slices.Contains(flagsThatProtect, f.Name):
+			f.Value = nonEmptyFlag{f.Value}
 		}
 	})
 	for _, sub := range c.Commands() {
-		UseDecimalFlags(sub)
+		GuardFlags(sub)
 	}
 }
 

@@ -88,6 +88,8 @@ func FlagError(c *cobra.Command, err error) error {
 	var invalid *pflag.InvalidValueError
 	var missing *pflag.ValueRequiredError
 	switch {
+	case errors.As(err, &invalid) && errors.Is(err, errEmptyFlag):
+		return Usagef("--%s %v", invalid.GetFlag().Name, errEmptyFlag)
 	case errors.As(err, &invalid) && invalid.GetFlag().Value.Type() == "duration" && daysOrWeeks.MatchString(invalid.GetValue()):
 		return Usagef("--%s %q: want hours, such as 48h for two days", invalid.GetFlag().Name, invalid.GetValue())
 	case errors.As(err, &invalid):

@@ -78,8 +78,6 @@ nothing is changed.`,
 				return s.load(c.Context(), c.InOrStdin())
 			case len(args) == 0:
 				return cli.Usagef("missing NAME; usage: flotilla user set NAME RULE..., or flotilla user set --file FILE")
-			case c.Flags().Changed("password-file") && s.passwordFile == "":
-				return cli.Usagef("--password-file is empty: want a file")
 			}
 			limitRules, err := limitRulesOf(c.Flags())
 			if err != nil {
