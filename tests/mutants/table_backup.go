@@ -134,7 +134,7 @@ func backupMutants() []*mutant {
 		{
 			name:    "stored-after-the-lock-has-expired",
 			breaks:  "nothing is stored once another process may hold the lock",
-			changes: in(files+"lock.go", "r.files.put(lockCtx, name", "r.files.put(ctx, name"),
+			changes: in(files+"lock.go", "r.put(lockCtx, name", "r.put(ctx, name"),
 			killers: by(repository, "TestNothingIsStoredWithoutTheLock"),
 		},
 		{

@@ -58,8 +58,8 @@ type Archive struct {
 // still have the log since then. Otherwise it first copies the states of the groups. Spans tells which times can be
 // restored.
 //
-// Once an archive has saved a record at the location, Run retries every failure. Before that, it retries only failures
-// that are likely to be temporary, such as a server or node that has stopped responding.
+// Once an archive has saved a record at the location, Run retries every failure but repository.ErrEmptied. Before that,
+// it retries only failures that are likely to be temporary, such as a server or node that has stopped responding.
 //
 // If a standby has taken over, Run freezes the cluster, and returns an error that matches ErrOtherCluster.
 func (a *Archive) Run(ctx context.Context) error {
@@ -136,7 +136,7 @@ func (a *Archive) runAndRetry(ctx context.Context) error {
 		isFull := a.OnFull != nil && repository.IsFull(err) && IsOwner(ctx, a.Cluster, a.Repository)
 		a.needsLock = errors.Is(err, repository.ErrNeedsLock)
 		isFatal := !a.hasSavedRecord && !isFull && !a.needsLock && !(a.unlock != nil && errors.Is(err, repository.ErrUnavailable))
-		if isFatal || errors.Is(err, ErrOtherCluster) {
+		if isFatal || errors.Is(err, ErrOtherCluster) || errors.Is(err, repository.ErrEmptied) {
 			return err
 		}
 		a.stalls.MarkStalled(a, err)
@@ -173,11 +173,10 @@ func (a *Archive) run(ctx context.Context) error {
 		return err
 	}
 	defer s.stop()
-	id, err := a.Repository.ID(ctx)
-	if err != nil {
+	if s.repositoryID, err = a.Repository.ID(ctx); err != nil {
 		return err
 	}
-	a.keeper.setArchive(a.Repository.String() + "@" + id)
+	a.keeper.setArchive(a.Repository.String() + "@" + s.repositoryID)
 	s.pace.bytesPerSecond = a.Options.BytesPerSecond
 	s.options = a.Options
 	s.isArchive = true

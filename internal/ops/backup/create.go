@@ -67,6 +67,9 @@ func Create(ctx context.Context, cluster Cluster, repo *repository.Repository, o
 		}
 		return nil, err
 	}
+	if s.repositoryID, err = repo.ID(ctx); err != nil {
+		return nil, err
+	}
 	s.pace.bytesPerSecond = o.BytesPerSecond
 	s.options = o
 	r, err := s.next()
@@ -103,6 +106,8 @@ type series struct {
 	stop    func()
 	copiers map[raft.GroupID]*copier
 	m       *shardmap.Map
+	// repositoryID is the ID of repo when the series began.
+	repositoryID string
 	// resumeFrom lists the records that the series may continue from, in order of preference.
 	resumeFrom []*Record
 	isArchive  bool
@@ -158,7 +163,8 @@ func resumeCandidates(clusterRecords []*Record) (records []*Record) {
 
 // next returns a record that covers everything from the previous record to a new cut.
 func (s *series) next() (*Record, error) {
-	r := &Record{Version: recordVersionFor(s.m.Hash), ClusterID: s.clusterID, Began: time.Now(), Shards: len(s.m.Shards), Hash: s.m.Hash}
+	r := &Record{Version: recordVersionFor(s.m.Hash), ClusterID: s.clusterID, Began: time.Now(), Shards: len(s.m.Shards), Hash: s.m.Hash,
+		repositoryID: s.repositoryID}
 	previousClocks := s.clocks
 	s.freezeName = ""
 	cut, statuses, err := s.cut()

@@ -63,6 +63,9 @@ type Record struct {
 	Users *RecordedUsers `json:"users,omitempty"`
 	// KeyspaceEvents is the setting notify-keyspace-events, or "" if the cluster stores none.
 	KeyspaceEvents string `json:"keyspace_events,omitempty"`
+
+	// repositoryID identifies the repository that has got the record's streams, or is "". It is not saved.
+	repositoryID string
 }
 
 // Sharding returns how the cluster assigned keys to shards.

@@ -23,15 +23,21 @@ const (
 	loadsAtOnce = 32
 )
 
-// Save names a record and saves it. It refuses if another cluster has taken over the location.
+// Save names a record and saves it. It refuses if another cluster has taken over the location, or if the location
+// was emptied and created again since the record's series began.
 func Save(ctx context.Context, repo *repository.Repository, r *Record) error {
-	if owner, err := repo.Owner(ctx); err != nil {
+	ownership, err := repo.Ownership(ctx)
+	if err != nil {
 		return err
-	} else if owner != "" && owner != r.ClusterID {
+	}
+	if owner := ownership.ID; owner != "" && owner != r.ClusterID {
 		if err := checkNotReplaced(ctx, repo, r.ClusterID); err != nil {
 			return err
 		}
 		return fmt.Errorf("%w (%s), which has taken the place over", ErrOtherCluster, owner)
+	}
+	if r.repositoryID != "" && r.repositoryID != ownership.RepositoryID {
+		return fmt.Errorf("%s: %w", repo, repository.ErrEmptied)
 	}
 	r.Name = r.Time().Format(nameLayout)
 	if !r.IsWhole() {

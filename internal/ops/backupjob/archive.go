@@ -38,6 +38,8 @@ type Archiver struct {
 	rememberedAt time.Time
 	// storedBytes is the number of bytes that had been written to the location when the last record was saved.
 	storedBytes int64
+	// lastSaved is the name of that record, or "" before the first.
+	lastSaved string
 }
 
 // Run saves a record at each interval until ctx ends. It returns nil if it was canceled.
@@ -110,7 +112,14 @@ func (a *Archiver) save(ctx context.Context, r *backup.Record) (err error) {
 		a.lostShards.check(ctx)
 		r.LacksShards = a.lostShards.areLost
 	}
-	a.storedBytes, err = saveBackup(ctx, a.Repository, r, a.storedBytes)
+	if a.lastSaved != "" {
+		if err := a.Repository.CheckHasRecords(ctx, a.lastSaved); err != nil {
+			return err
+		}
+	}
+	if a.storedBytes, err = saveBackup(ctx, a.Repository, r, a.storedBytes); err == nil {
+		a.lastSaved = r.Name
+	}
 	return err
 }
 

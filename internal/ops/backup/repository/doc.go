@@ -70,4 +70,7 @@
 // missing key, and a second record with the same name. In these cases it changes nothing. Every read is verified, and
 // an error names the missing or damaged file. The next backup replaces a damaged piece if its content still exists. In
 // a bucket, the piece must be deleted first.
+//
+// An open repository stores nothing once flotilla-backup.json is gone or has changed. It checks that before each record,
+// owner and lock, and once a second before pieces.
 package repository

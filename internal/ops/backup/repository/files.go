@@ -102,6 +102,6 @@ func IsUnreachable(err error) bool {
 	if errors.As(err, &errno) && !errors.Is(errno, fs.ErrPermission) {
 		return true
 	}
-	causes := []error{ErrNoRepository, ErrUnavailable, ErrMissing, ErrDamaged, context.DeadlineExceeded}
+	causes := []error{ErrNoRepository, ErrEmptied, ErrUnavailable, ErrMissing, ErrDamaged, context.DeadlineExceeded}
 	return slices.ContainsFunc(causes, func(cause error) bool { return errors.Is(err, cause) }) || responseOf(err).Code == "NoSuchBucket"
 }

@@ -192,7 +192,7 @@ func (r *Repository) touch(ctx context.Context, l *lock, timeout time.Duration) 
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	began := time.Now().Unix()
-	err := r.files.put(ctx, l.path, l.data, true /* replace */)
+	err := r.put(ctx, l.path, l.data, true /* replace */)
 	if err == nil {
 		l.refreshedAt.Store(began)
 		l.refreshErr.Store(nil)
@@ -233,7 +233,7 @@ func (r *Repository) putLocked(ctx context.Context, name string, data []byte, re
 		defer context.AfterFunc(l.heldCtx, func() { cancel(r.lostError(l)) })()
 	}
 	r.mu.Unlock()
-	err := r.files.put(lockCtx, name, data, replace)
+	err := r.put(lockCtx, name, data, replace)
 	if err != nil && ctx.Err() == nil && lockCtx.Err() != nil {
 		return context.Cause(lockCtx)
 	}
@@ -322,7 +322,7 @@ func (r *Repository) removeLockFile(ctx context.Context, l *lock) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unlockTimeout)
 	defer cancel()
 	if err := r.files.remove(ctx, l.path); err != nil {
-		_ = r.files.put(ctx, l.path, nil, true /* replace */)
+		_ = r.put(ctx, l.path, nil, true /* replace */)
 	}
 }
 

@@ -138,7 +138,7 @@ func (r *Repository) SwapOwnership(ctx context.Context, current, next Ownership)
 		return err
 	}
 	data := r.keys.seal(file, text)
-	switch err := r.files.put(ctx, file, data, false /* replace */); {
+	switch err := r.put(ctx, file, data, false /* replace */); {
 	case err == nil:
 	case !errors.Is(err, ErrExists):
 		return r.fileError(file, err)

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/klauspost/compress/zstd"
 
@@ -36,6 +37,11 @@ type Repository struct {
 	gear         *[256]uint64
 	compressor   *zstd.Encoder
 	decompressor *zstd.Decoder
+
+	// formatText is the content of the format file when the repository was opened. checkedAt is when it was last seen
+	// unchanged, or nil. See emptied.go.
+	formatText []byte
+	checkedAt  atomic.Pointer[time.Time]
 
 	// slots is a semaphore for the pieces that are being stored.
 	slots chan struct{}
@@ -140,6 +146,9 @@ func (r *Repository) Risks(ctx context.Context) []string {
 
 // fileError adds the file to an error.
 func (r *Repository) fileError(path string, err error) error {
+	if errors.Is(err, ErrEmptied) {
+		return fmt.Errorf("%s: %w", r.dest, err)
+	}
 	return fmt.Errorf("%s/%s: %w", r.dest, path, err)
 }
 
@@ -181,6 +190,7 @@ func (r *Repository) readFormat(ctx context.Context, key []byte) (keys, error) {
 	if err != nil {
 		return keys{}, r.fileError(formatFile, err)
 	}
+	r.formatText = text
 	return r.checkKey(f, key)
 }
 
@@ -239,8 +249,9 @@ func (r *Repository) create(ctx context.Context, key []byte) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", r.dest, err)
 		}
-		// Incomplete files are allowed. A killed process may have left them.
-		if !incompletePattern.MatchString(f.path) {
+		// A process may have left such files when it was killed, or when the location was emptied under it. Without
+		// records they are garbage.
+		if !incompletePattern.MatchString(f.path) && !isPiece(f.path) && !lockPattern.MatchString(f.path) {
 			return fmt.Errorf("%s: %w here, but other files (%.100q): choose an empty place", r.dest, ErrNoRepository, f.path)
 		}
 	}
