@@ -164,6 +164,10 @@ func (a *Archive) run(ctx context.Context) error {
 	}
 	defer func() { lock.release(lock.begunCopies()) }()
 	records, err := LoadRecords(ctx, a.Repository)
+	if errors.Is(err, repository.ErrDamaged) {
+		// Without a newer backup, a restore would take an older record for the newest.
+		return fmt.Errorf("%w. Run flotilla backup create, and then delete that file", err)
+	}
 	if err != nil {
 		return err
 	}

@@ -152,26 +152,34 @@ type UsersRecords struct {
 	Own *Record
 	// Newest is that of the location's owner if it has replaced the cluster and has had users. Otherwise it is Own.
 	Newest *Record
+	// Damaged is the name of a damaged record that is later than Newest, or "".
+	Damaged string
 }
 
-// FindUsers chooses among records that are sorted by cut, and include one of the cluster.
-func FindUsers(records []*Record, cluster, owner string) UsersRecords {
-	own := RecordsOf(cluster, records)
+// FindUsers chooses among the records of a listing, which must include one of the cluster.
+func FindUsers(l Listing, cluster, owner string) UsersRecords {
+	own := RecordsOf(cluster, l.Records)
 	u := UsersRecords{Own: own[len(own)-1], Newest: own[len(own)-1]}
 	// After an error, it is not known which cluster is the successor.
-	if current, _ := RecordsOfOwnerAt(records, owner, math.MaxInt64); len(current) > 0 {
+	if current, _ := RecordsOfOwnerAt(l.Records, owner, math.MaxInt64); len(current) > 0 {
 		if newest := current[len(current)-1]; newest.Users == nil || newest.Users.Unknown || newest.Users.Revision != 0 {
 			u.Newest = newest
 		}
 	}
+	u.Damaged = l.DamagedAfter(u.Newest)
 	return u
 }
 
 // Read returns the rights that a restore installs. A failure is part of the result.
 func (u UsersRecords) Read(ctx context.Context, repo *repository.Repository) rights.Source {
 	source := ReadUsers(ctx, repo, u.Own)
-	if u.Newest == u.Own {
-		return source
+	if u.Newest != u.Own {
+		source = source.ReplacedBy(ReadUsers(ctx, repo, u.Newest), u.Newest.ClusterID)
 	}
-	return source.ReplacedBy(ReadUsers(ctx, repo, u.Newest), u.Newest.ClusterID)
+	if u.Damaged != "" {
+		source = source.Outdated(fmt.Errorf("a newer record, %s, is damaged", u.Damaged))
+		// The damaged record may be a night newer than the others, and have the first user.
+		source.MayHaveUsers = true
+	}
+	return source
 }

@@ -132,21 +132,35 @@ was added or removed.`,
 				return err
 			}
 			defer repo.Close()
-			records, err := backup.LoadRecords(c.Context(), repo)
+			listing, err := listRecords(c.Context(), repo, c.ErrOrStderr())
 			if err != nil {
 				return err
 			}
-			list := listBackups(records)
+			list := listBackups(listing.Records)
 			backupjob.WarnOfRisks(c.Context(), c.ErrOrStderr(), repo)
 			if g.Output == "json" {
-				return cli.WriteJSON(c.OutOrStdout(), list)
+				err = cli.WriteJSON(c.OutOrStdout(), list)
+			} else {
+				err = printBackups(c.OutOrStdout(), list)
 			}
-			return printBackups(c.OutOrStdout(), list)
+			if err == nil && len(listing.Damaged) > 0 {
+				return errors.New("the list leaves out the damaged records")
+			}
+			return err
 		},
 	}
 	location.addFlags(command)
 	g.AddOutputFlag(command)
 	return command
+}
+
+// listRecords reads the records at a location, and warns of the damaged ones.
+func listRecords(ctx context.Context, repo *repository.Repository, stderr io.Writer) (backup.Listing, error) {
+	listing, err := backup.ListRecords(ctx, repo)
+	for _, name := range listing.Damaged {
+		fmt.Fprintf(stderr, "flotilla: warning: record %s is damaged\n", name)
+	}
+	return listing, err
 }
 
 type BackupsJSON struct {

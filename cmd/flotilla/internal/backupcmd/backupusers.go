@@ -65,6 +65,9 @@ func (u *restoredUsers) prepare(ctx context.Context, repo *repository.Repository
 	switch unknown := u.transfer.Source.Err; {
 	case u.choice == repository.SkipUsers:
 		return nil
+	case u.records.Damaged != "":
+		return fmt.Errorf("nothing was restored: the users are unknown, because %w. To restore without them, add --no-users. "+
+			"To accept the older users, which may have been revoked since, move that file out of the folder records", unknown)
 	case u.choice == repository.InstallUsers && unknown != nil:
 		return fmt.Errorf("nothing was restored: the users are unknown, because %w. "+
 			"Restore with --no-users, and load them with flotilla user set --file", unknown)
@@ -144,10 +147,7 @@ them afterwards. "flotilla user set --file" replaces the users that exist alread
 
 // FindUsers chooses the records as a restore does. clusterID may be empty.
 func FindUsers(ctx context.Context, repo *repository.Repository, clusterID string) (none backup.UsersRecords, err error) {
-	records, err := backup.LoadRecords(ctx, repo)
-	if errors.Is(err, repository.ErrDamaged) {
-		return none, fmt.Errorf("the users are unknown, because a record is damaged: %w", err)
-	}
+	listing, err := backup.ListRecords(ctx, repo)
 	if err != nil {
 		return none, err
 	}
@@ -155,19 +155,21 @@ func FindUsers(ctx context.Context, repo *repository.Repository, clusterID strin
 	if err != nil {
 		return none, err
 	}
-	own := backup.RecordsOf(clusterID, records)
+	own := backup.RecordsOf(clusterID, listing.Records)
 	if clusterID == "" {
-		own, err = backup.RecordsOfOwnerAt(records, owner, math.MaxInt64)
+		own, err = backup.RecordsOfOwnerAt(listing.Records, owner, math.MaxInt64)
 	}
 	switch {
 	case err != nil:
 		return none, err
+	case len(own) == 0 && len(listing.Damaged) > 0:
+		return none, fmt.Errorf("the users are unknown, because record %s is damaged", listing.Damaged[0])
 	case len(own) == 0 && clusterID != "":
 		return none, fmt.Errorf("cluster %q has no backups here: see flotilla backup list", clusterID)
 	case len(own) == 0:
 		return none, errors.New("there is no backup")
 	}
-	return backup.FindUsers(records, own[0].ClusterID, owner), nil
+	return backup.FindUsers(listing, own[0].ClusterID, owner), nil
 }
 
 // printRecordedUsers prints users as a file, in which comments say what else a successor needs.

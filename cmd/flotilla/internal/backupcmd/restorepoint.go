@@ -210,7 +210,7 @@ func (m *RestorePoint) planAt(records []*backup.Record, owner string, stderr io.
 
 // Find reads the records at a location, and calls the method plan.
 func (m *RestorePoint) Find(ctx context.Context, repo *repository.Repository, stderr io.Writer) (name string, p *backup.Plan, err error) {
-	records, err := backup.LoadRecords(ctx, repo)
+	listing, err := listRecords(ctx, repo, stderr)
 	if err != nil {
 		return "", nil, err
 	}
@@ -218,10 +218,18 @@ func (m *RestorePoint) Find(ctx context.Context, repo *repository.Repository, st
 	if err != nil {
 		return "", nil, err
 	}
-	if name, p, err = m.plan(records, owner, stderr); err != nil {
+	if name, p, err = m.plan(listing.Records, owner, stderr); err != nil {
 		return "", nil, err
 	}
-	m.usersRecords = backup.FindUsers(records, p.ClusterID, owner)
+	m.usersRecords = backup.FindUsers(listing, p.ClusterID, owner)
+	wantsNewest := m.name == "" && m.timeText == "" && m.interrupted == ""
+	if damaged := listing.DamagedAfter(m.usersRecords.Own); wantsNewest && damaged != "" {
+		intact, _, err := backup.IntactRecords(ctx, repo, p.ClusterID, func(string, error) {})
+		if err != nil {
+			return "", nil, err
+		}
+		return "", nil, fmt.Errorf("the newest time cannot be restored, because record %s is damaged. %s", damaged, lastTimeAdvice(intact))
+	}
 	return name, p, nil
 }
 
