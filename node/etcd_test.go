@@ -431,8 +431,8 @@ func testEtcdMetrics(t *testing.T, n testNode) {
 	}
 }
 
-// testEtcdAndRedis checks that Redis clients see a virtual etcd as a key that they can move
-// and delete, but not read.
+// testEtcdAndRedis checks that Redis clients see a virtual etcd as a key that they can copy,
+// but neither read nor change.
 func testEtcdAndRedis(t *testing.T, n testNode) {
 	c, r, key := newEtcd(t, n, "redis", store.Settings{}), n.redis(), store.Key("redis")
 	for i := range 20 {
@@ -453,19 +453,16 @@ func testEtcdAndRedis(t *testing.T, n testNode) {
 		{[]any{"etcd", key, "drop", "{}"}, "unknown command"},
 		{[]any{"eval", "return redis.call('etcd', KEYS[1], 'drop', '{}')", 1, key}, "Unknown Redis command"},
 		{[]any{"copy", key, store.Key("copy")}, "1 <nil>"},
-		{[]any{"move", key, 3}, "1 <nil>"},
+		{[]any{"move", key, 3}, "holds a virtual etcd"},
+		{[]any{"del", key}, "holds a virtual etcd"},
 	} {
 		if got := fmt.Sprintln(r.Do(c.ctx, x.args...).Result()); !strings.Contains(got, x.wantText) {
 			t.Errorf("%v: got %s, want %s", x.args, got, x.wantText)
 		}
 	}
-	succeed(n.client().Database(3).Do(c.ctx, "move", key, 0))(t)
 	if copied := dialEtcd(t, n, "copy"); copied.put("k", "v") != 22 || len(copied.value("7")) != 1000 || len(c.value("7")) != 1000 || c.value("k") != "" {
 		t.Error("the copy or the original has other keys")
 	}
-	w := c.watch(new(pb.WatchCreateRequest))
-	succeed(r.Del(c.ctx, key).Result())(t)
-	w.expectEnd(virtual.ErrReplaced)
 }
 
 // TestEtcdPortStopsAtOnce checks that neither streams nor silent connections delay a node

@@ -280,7 +280,9 @@ func testEtcdDeletion(t *testing.T, n testNode) {
 	w := c.watch(allKeysFrom(0))
 	other := newEtcd(t, n, "other", store.Settings{})
 	other.put("k", "")
-	succeed(n.redis().Rename(c.ctx, store.Key("other"), store.Key("deleted")).Result())(t)
+	succeed(virtual.Call(c.ctx, c.direct, store.Drop, new(store.Nothing)))(t)
+	succeed(n.redis().Copy(c.ctx, store.Key("other"), store.Key("deleted"), 0, false).Result())(t)
+	succeed(virtual.Call(c.ctx, other.direct, store.Drop, new(store.Nothing)))(t)
 	w.expectEnd(virtual.ErrReplaced)
 	if _, err := other.Put(c.ctx, &pb.PutRequest{Key: []byte("k")}); !store.IsMissing(err) {
 		t.Errorf("a put to a virtual etcd that is gone: got %v, want it reported as missing", err)

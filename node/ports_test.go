@@ -151,6 +151,7 @@ func rpcs(n testNode) []rpc {
 		{"LiveRestore/InsertKeys", nil, admins},
 
 		{"Migration/Pull", nil, onlyNodes},
+		{"Migration/ServeShard", nil, operators},
 		{"RaftTransport/Messages", nil, onlyNodes},
 		{"RaftTransport/Liveness", nil, onlyNodes},
 		{"Bulk/Snapshot", nil, onlyNodes},

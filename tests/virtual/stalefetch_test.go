@@ -32,18 +32,18 @@ func TestTheCheckFindsWhatAStaleFetchHasMissed(t *testing.T) {
 			l.row, l.a, l.b = row.change, fmt.Sprint(i, l.tags[0]), fmt.Sprint(i, l.tags[1])
 			l.send(row.before)
 			reader := c.ClientInZone(c.Nodes[1].Zone)
-			read := func() (value []byte, version uint64) {
-				results := required(reader.Txn().Then(client.GetOp(l.a), client.GetOp(l.b)).Commit(l.ctx))(l).Results
+			read := func(txn *client.Txn) (value []byte, version uint64) {
+				results := required(txn.Then(client.GetOp(l.a), client.GetOp(l.b)).Commit(l.ctx))(l).Results
 				return results[0].Item.Value, results[0].Item.Version
 			}
 			for range 3 { // These find the leaders, open the connections, and get a read index for the replicas.
 				time.Sleep(3 * time.Second)
-				read()
+				read(reader.Txn().Independently()) // The key may hold a hash.
 			}
 			c.Net.SetDelay(c.Nodes[0].Host, c.Nodes[1].Host, 400*time.Millisecond)
 			l.send(row.change)
 			requestsBefore := reader.Stats().Requests
-			value, version := read()
+			value, version := read(reader.Txn())
 			if sent := reader.Stats().Requests - requestsBefore; sent < 8 {
 				t.Errorf("%s: the read has sent %d requests, want two attempts of 4", row.change, sent)
 			}
