@@ -30,7 +30,8 @@ func newDelCommand(g *cli.Globals) *cobra.Command {
 	command := d.add(&cobra.Command{
 		Use:   "del [KEY...]",
 		Short: "Delete keys",
-		Long: `Delete one or more keys, and print how many of them existed.
+		Long: `Delete one or more keys, and print how many of them existed. It deletes them
+one by one, and stops at a failure.
 
 With --prefix, delete all keys that begin with PREFIX. On a terminal, it first
 shows some of them, and asks. If the standard input is no terminal, it deletes
@@ -197,9 +198,14 @@ func (d *delCommand) deleteKeys(ctx context.Context, c *client.Client, keys []st
 			return 0, err
 		}
 	}
-	for _, key := range keys {
+	for i, key := range keys {
 		result, err := c.Delete(ctx, key)
+		if errors.Is(err, client.ErrWrongType) {
+			err = fmt.Errorf("%s holds a virtual etcd, which only flotilla etcd delete can delete", report.PrintableKey(key))
+		}
 		switch {
+		case err != nil && len(keys) > 1:
+			return 0, fmt.Errorf("%w. That is key %d of %d: those before it are deleted, and those after it are not", err, i+1, len(keys))
 		case err != nil:
 			return 0, err
 		case result.Existed:
