@@ -44,7 +44,7 @@ func TestACertificateCannotEscapeToAUserWithoutAPassword(t *testing.T) {
 		s.expect(explicit, "SET other y", replyClosed)
 
 		s.change(enforce(true))
-		s.change(setUser("default", "-flushall"))
+		s.change(setUser("default", "-flushall nopass"))
 		s.change(deleteUser("late"))
 		s.expect(s.redis(n.Addresses().RESP, s.certOf("late")), "SET other y", "NOAUTH", "AUTH open anything", "WRONGPASS")
 	})
@@ -68,6 +68,22 @@ func TestACertificateMayBecomeDefaultIfThatGainsItNothing(t *testing.T) {
 		s.change(setUser("default", "-flushall"))
 		s.expect(as("adopted"), "AUTH default anything", "OK", "SET other y", "OK", "FLUSHALL", "NOPERM")
 		s.expect(as("app"), "AUTH default anything", "WRONGPASS")
+	})
+}
+
+func TestTakingARightFromDefaultOpensItToNobody(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		n, _ := s.createWithFinder("")
+		as := func(name string) redisConn { return s.redis(n.Addresses().RESP, s.certOf(name)) }
+		s.change(setUser("operator", "on ~* &* +@all"))
+		operator := as("operator")
+		s.expect(operator, "ACL SETUSER default -flushall", "UNSUPPORTED", "ACL SETUSER default max-rate=1000", "OK",
+			"ACL SETUSER default off", "OK", "ACL SETUSER default on", "UNSUPPORTED")
+		s.expect(as("stranger"), "SET k v", "NOAUTH")
+		s.expect(operator, "ACL SETUSER default on nopass", "OK", "ACL SETUSER default -flushall", "OK")
+		s.expect(as("stranger"), "SET k v", "OK")
+		s.expect(operator, "ACL SETUSER default >secret", "OK", "ACL SETUSER default +flushall", "OK")
 	})
 }
 

@@ -96,6 +96,18 @@ func (t *Table) Accepts(u *User, p Password) bool {
 	return u.NoPass && (!t.Enforced || u.Revision != 0)
 }
 
+// OpensDefaultByAccident reports whether rules would let any certificate use Default without a password, although they
+// do not say nopass. Default starts with that rule, and enforcing rights overrides it only until its first change.
+func (t *Table) OpensDefaultByAccident(rules []string) bool {
+	isNoPass := func(rule string) bool { return strings.EqualFold(rule, "nopass") }
+	if !t.Enforced || t.Accepts(t.Stored(Default), Password{}) || slices.ContainsFunc(rules, isNoPass) {
+		return false
+	}
+	edited, err := Edit(Default, t.rulesByName[Default], rules)
+	u := Parse(Default, edited)
+	return err == nil && !AreOnlyLimits(rules) && u.On && u.NoPass
+}
+
 // NodePasswords holds the passwords that a node was given at its start. While the user "default" has the rule nopass,
 // a client needs one of them to log in as that user.
 type NodePasswords []Password
