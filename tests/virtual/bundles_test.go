@@ -110,7 +110,7 @@ func TestTransactionsOnTwoHotKeysShareCommits(t *testing.T) {
 			txn := kv.Txn().Then(client.IncrOp(a, 1), client.IncrOp(b, -1))
 			var wantErr error
 			if caller%8 == 0 {
-				txn.Then(client.IncrOp(text, 1))
+				txn.Independently().Then(client.IncrOp(text, 1))
 				wantErr = client.ErrNotAnInteger
 			}
 			r, err := txn.Commit(ctx)

@@ -73,7 +73,8 @@ func (r *reader) newTxnWriter(node int, keys []string) func() error {
 		ops = append(ops, client.GetOp(key))
 	}
 	return func() error {
-		_, err := kv.Txn().Then(ops...).Commit(r.t.Context())
+		// A GetOp of a collection fails, but locks its key.
+		_, err := kv.Txn().Independently().Then(ops...).Commit(r.t.Context())
 		return err
 	}
 }
