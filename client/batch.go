@@ -40,9 +40,10 @@ func (c *Client) MultiGet(ctx context.Context, keys []string, options ...ReadOpt
 // Operations on keys of the same shard take effect in order, except for commands (CommandOp) that
 // also have keys in other shards.
 //
-// A batch is not atomic. If some requests fail, their operations have the error in their results,
-// and Batch returns an error as well. The other operations have taken effect. For an atomic
-// change, use Txn.
+// A batch is not atomic. Operations that fail have the error in their results, and the others take
+// effect. If a request, a write or a command has failed, Batch returns an error with the results.
+// For the last two it is an *OpError. A missing key or a false condition shows only in the results.
+// For an atomic change, use Txn.
 func (c *Client) Batch(ctx context.Context, ops ...Op) ([]OpResult, error) {
 	c.mistakeLog.warnOfOps("Batch", ops)
 	return c.batch(ctx, "batch", ops, nil)
@@ -66,6 +67,12 @@ func (c *Client) batch(ctx context.Context, method string, ops []Op, options []R
 	requests, failures := c.runParts(ctx, parts, options, ops, results)
 	if len(failures) > 0 {
 		return results, fmt.Errorf("%s: %d of %d requests failed, the first with: %w", method, len(failures), requests, failures[0])
+	}
+	for i, r := range results {
+		isAnswer := ops[i].wire.GetGet() != nil || errors.Is(r.Err, ErrConditionFailed) || errors.Is(r.Err, ErrNotFound)
+		if r.Err != nil && !isAnswer {
+			return results, fmt.Errorf("%s: %w", method, &OpError{Index: i, Key: r.Item.Key, Err: r.Err})
+		}
 	}
 	return results, nil
 }

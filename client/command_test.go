@@ -219,8 +219,8 @@ func TestBatchOfCommands(t *testing.T) {
 		}
 		ops = append(ops, PutOp(keyOf(0, "string"), nil), CommandOp("LLEN", list), CommandOp("SADD", list, "x"), CommandOp("SUNION", keyOf(0, "a"), other))
 		results, err := c.Batch(ctx, ops...)
-		if err != nil {
-			t.Fatal(err)
+		if failed, ok := errors.AsType[*OpError](err); !ok || failed.Index != 102 || failed.Key != list {
+			t.Fatalf("got %v, want an OpError for the SADD", err)
 		}
 		for i, r := range results[:100] {
 			if n, err := r.Reply.Int(); n != int64(i+1) || err != nil || r.Err != nil {

@@ -7,9 +7,9 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// OpError says which operation of a transaction has failed. errors.Is and errors.As find the reason.
+// OpError says which operation of a transaction or a batch has failed. errors.Is and errors.As find the reason.
 type OpError struct {
-	// Index is the position among the operations of Then, or of Else if a condition was false.
+	// Index is the position in the batch, or among the operations of Then, or of Else if a condition was false.
 	Index int
 	Key   string
 	// Err is the operation's error, as in OpResult.Err.

@@ -227,6 +227,12 @@ func TestABatchKeepsTheOrderOfAShardAndReportsFailures(t *testing.T) {
 		if !errors.Is(err, ErrInvalid) || !errors.Is(results[0].Err, ErrInvalid) || results[1].Err != nil || !errors.Is(results[2].Err, ErrNotAnInteger) {
 			t.Fatalf("Batch returned %v and %+v; want the results ErrInvalid, nil and ErrNotAnInteger", err, results)
 		}
+		if _, err = c.Batch(t.Context(), GetOp(keyOf(0, "none")), PutOp(acceptedKey, nil, IfAbsent())); err != nil {
+			t.Errorf("a missing key and a false condition make Batch return %v", err)
+		}
+		if _, err = c.Batch(t.Context(), IncrOp(acceptedKey, 1)); !errors.Is(err, ErrNotAnInteger) {
+			t.Errorf("an increment that has failed makes Batch return %v", err)
+		}
 	})
 }
 
