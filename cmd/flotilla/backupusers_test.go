@@ -646,6 +646,13 @@ func TestRightsAreNotEnforcedWithoutTLS(t *testing.T) {
 	})
 }
 
+func TestARestoreDoesNotAdviseUsersThatItCannotEnforce(t *testing.T) {
+	withSuccession(t, false /* isEncrypted */, func(s *succession) {
+		s.old.mustRun("backup create " + s.location)
+		expectNone(s.t, s.old.startAnother().expect("backup restore "+s.location, exitFailed, "a cluster with TLS"), "add --users")
+	})
+}
+
 // TestABackupThatCannotSucceedTakesNoLocation uses a standby, and a user without the right to make backups.
 func TestABackupThatCannotSucceedTakesNoLocation(t *testing.T) {
 	withSuccession(t, false /* isEncrypted */, func(s *succession) {

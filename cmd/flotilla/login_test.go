@@ -57,7 +57,52 @@ func TestARestoreWithoutTLSKeepsItsCallerIn(t *testing.T) {
 		recent := testCluster{Cluster: nodetest.NewSeparateCluster(t), t: t}
 		recent.Bootstrap(1, smallShape)
 		recent.expect("backup restore "+location, exitFailed, "--login-password-file")
+		recent.expect("backup restore "+location+loginWith(t, "wrong"), exitFailed, "does not accept the password")
 		recent.mustRun("backup restore "+location+login, "get k"+login)
 		recent.expect("get k", exitFailed, "needs its password")
+	})
+}
+
+// startWithPassword starts a separate cluster whose node has --resp-password. Its commands log in with that password.
+func startWithPassword(t *testing.T, password string) testCluster {
+	c := testCluster{Cluster: nodetest.NewSeparateCluster(t), t: t, flags: loginWith(t, password)}
+	c.Adjust = func(_ int, o *node.Options) { o.RespPassword = password }
+	c.Start(c.AddNode())
+	c.mustRun("init --wait --shards 4 --replicas 1 --groups 1")
+	c.Settle()
+	return c
+}
+
+func TestASuccessorNeedsAPasswordIfTheOldNodesHadOne(t *testing.T) {
+	withSuccession(t, true /* isEncrypted */, func(s *succession) {
+		old := startWithPassword(s.t, "secret")
+		old.mustRun("put k v", "backup create "+s.location)
+		restore := "backup restore " + s.location
+
+		open := s.old.startAnother()
+		open.expect(restore, exitFailed, "--resp-password-file")
+		open.expect(restore+" --users", exitFailed, "nothing was restored")
+		open.mustRun("user set default >own", restore+loginWith(s.t, "own"))
+		s.old.startAnother().expect(restore+" --no-users", exitOK, "warning: the old cluster needed the password")
+		expectNone(s.t, startWithPassword(s.t, "other").expect(restore, exitOK, ""), "warning", "0 users")
+		s.recent.mustRun(restore)
+
+		// The old default would replace the one that has a password.
+		old.mustRun("user set default -flushall", "backup create "+s.location)
+		open = s.old.startAnother()
+		open.mustRun("user set default >own")
+		open.expect(restore+loginWith(s.t, "own"), exitFailed, "--resp-password-file")
+	})
+}
+
+func TestAStandbyNeedsAPasswordIfTheOldNodesHadOne(t *testing.T) {
+	withCluster(t, func(t *testing.T, _ testCluster) {
+		old, dir := startWithPassword(t, "secret"), t.TempDir()
+		old.mustRun("put k v", "backup create "+dir)
+		standby, takeOver := old.standbyOf(dir), "take-over --accept-loss --temp "+t.TempDir()+" "+dir
+		standby.expect(takeOver, exitFailed, "--resp-password-file")
+		standby.mustRun("user set default >own")
+		standby.flags = loginWith(t, "own")
+		standby.mustRun(takeOver, "get k")
 	})
 }

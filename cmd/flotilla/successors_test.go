@@ -137,7 +137,7 @@ func TestARestoreTakesNoOtherServerForANode(t *testing.T) {
 	withSuccession(t, true /* isEncrypted */, func(s *succession) {
 		s.old.mustRun("backup create " + s.location)
 		s.recent.mustRun(setOldRestoreUser + " +acl|list")
-		for name, want := range map[string]string{"restore": "lacks the right +acl|setuser", "reader": "would lose the right", "web": "would lock you out"} {
+		for name, want := range map[string]string{"restore": "lacks the right +acl|setuser: grant it", "reader": "would lose the right", "web": "would lock you out"} {
 			job := s.withCertificate(s.recent, s.serverCertificate(s.recent, name))
 			expectAll(s.t, job.expect("backup restore "+s.location, exitFailed, "nothing was restored"), want)
 		}

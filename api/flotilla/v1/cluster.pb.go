@@ -1028,9 +1028,12 @@ type Users struct {
 	// node_certificates and former_users are set from feature level 9 on.
 	NodeCertificates []*NodeCertificate `protobuf:"bytes,4,rep,name=node_certificates,json=nodeCertificates,proto3" json:"node_certificates,omitempty"`
 	// former_users has digests of the names of deleted users.
-	FormerUsers   []uint64 `protobuf:"fixed64,5,rep,packed,name=former_users,json=formerUsers,proto3" json:"former_users,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	FormerUsers []uint64 `protobuf:"fixed64,5,rep,packed,name=former_users,json=formerUsers,proto3" json:"former_users,omitempty"`
+	// has_node_password is true if the node that answers GetUsers has a password for the user default in its options. It is
+	// set together with users. Releases up to 0.8.0 never set it.
+	HasNodePassword bool `protobuf:"varint,6,opt,name=has_node_password,json=hasNodePassword,proto3" json:"has_node_password,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Users) Reset() {
@@ -1096,6 +1099,13 @@ func (x *Users) GetFormerUsers() []uint64 {
 		return x.FormerUsers
 	}
 	return nil
+}
+
+func (x *Users) GetHasNodePassword() bool {
+	if x != nil {
+		return x.HasNodePassword
+	}
+	return false
 }
 
 // NodeCertificate says that a node uses a certificate with this common name.
@@ -8025,13 +8035,14 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x0eremoved_groups\x18\x03 \x03(\x04R\rremovedGroups\x12#\n" +
 	"\rremoved_nodes\x18\x04 \x03(\x04R\fremovedNodes\x12\x1d\n" +
 	"\n" +
-	"same_users\x18\x05 \x01(\bR\tsameUsers\"\xd6\x01\n" +
+	"same_users\x18\x05 \x01(\bR\tsameUsers\"\x82\x02\n" +
 	"\x05Users\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x1a\n" +
 	"\benforced\x18\x02 \x01(\bR\benforced\x12'\n" +
 	"\x05users\x18\x03 \x03(\v2\x11.flotilla.v1.UserR\x05users\x12I\n" +
 	"\x11node_certificates\x18\x04 \x03(\v2\x1c.flotilla.v1.NodeCertificateR\x10nodeCertificates\x12!\n" +
-	"\fformer_users\x18\x05 \x03(\x06R\vformerUsers\">\n" +
+	"\fformer_users\x18\x05 \x03(\x06R\vformerUsers\x12*\n" +
+	"\x11has_node_password\x18\x06 \x01(\bR\x0fhasNodePassword\">\n" +
 	"\x0fNodeCertificate\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\"L\n" +

@@ -30,6 +30,8 @@ type RecordedUsers struct {
 	// Revision is the revision of the users. It is 0 if the cluster never had any.
 	Revision uint64 `json:"revision,omitempty"`
 	Enforced bool   `json:"enforced,omitempty"`
+	// HasNodePassword is like rights.Source.HasNodePassword. It changes without the revision, and is up to usersReuseMax old.
+	HasNodePassword bool `json:"has_node_password,omitempty"`
 	// List is a JSON array of rights.User, or empty if there never were any. From feature level 9 on, an array with the
 	// digests of deleted users may follow. Consecutive records share the stream. It has the hashes of passwords only if the
 	// repository is encrypted.
@@ -74,7 +76,8 @@ func (u *usersRecorder) record(ctx context.Context, s *series, m *shardmap.Map) 
 		if err != nil {
 			return nil, err
 		}
-		u.last, u.storedAt = &RecordedUsers{Revision: response.GetRevision(), Enforced: response.GetEnforced(), List: list}, began
+		u.last = &RecordedUsers{Revision: response.GetRevision(), Enforced: response.GetEnforced(), HasNodePassword: response.GetHasNodePassword(), List: list}
+		u.storedAt = began
 	}
 	u.mapRevision = m.Revision
 	return u.last, nil
@@ -117,7 +120,7 @@ func ReadUsers(ctx context.Context, repo *repository.Repository, r *Record) righ
 		// Only the rules of a user can have refused the request.
 		return rights.Source{Err: ErrUsersDenied, HasUnknownUsers: true, MayHaveEnforced: true}
 	}
-	source := rights.Source{Enforced: r.Users.Enforced}
+	source := rights.Source{Enforced: r.Users.Enforced, HasNodePassword: r.Users.HasNodePassword}
 	if r.Users.List.Bytes == 0 {
 		return source
 	}
@@ -142,7 +145,8 @@ func (r *Record) HasSameUsers(other *Record) bool {
 	if a == nil || b == nil {
 		return a == b
 	}
-	return a.Unknown == b.Unknown && a.Revision == b.Revision && a.Enforced == b.Enforced && slices.Equal(a.List.Pieces, b.List.Pieces)
+	return a.Unknown == b.Unknown && a.Revision == b.Revision && a.Enforced == b.Enforced && a.HasNodePassword == b.HasNodePassword &&
+		slices.Equal(a.List.Pieces, b.List.Pieces)
 }
 
 // UsersRecords has the records whose rights belong to a restore of a cluster, whatever time is restored. So a revoked

@@ -71,19 +71,20 @@ func (c Caller) userIn(users userSet) (User, bool) {
 	return own, exists && !own.IsUnchanged && !c.isNode
 }
 
+var errNoTLS = errors.New("rights cannot be enforced without TLS, and the old cluster enforced them: use a cluster with TLS")
+
 // checkMayInstall returns an error unless the caller can make some changes at a cluster with the given users, and can
 // open it afterwards.
 func (c Caller) checkMayInstall(existing userSet, ch changes) error {
 	if ch.enforces && !c.hasTLS {
-		return errors.New("rights cannot be enforced without TLS")
+		return errNoTLS
 	}
 	if own, exists := c.userIn(existing); exists && !own.has("acl|setuser") {
-		return fmt.Errorf("your user %q lacks the right +acl|setuser", c.name)
+		return fmt.Errorf("your user %q lacks the right +acl|setuser: grant it with flotilla user set, or use a user that has it", c.name)
 	}
 	if own, isAdded := c.userIn(setOf(ch.users)); isAdded {
 		if u := own.Parse(); c.needsPassword && !u.NoPass && !c.password.Among(u.Passwords) {
-			return fmt.Errorf("your own user %q would need a password: pass it with --login-password-file. "+
-				"If the backup has no passwords, first give the user one here with flotilla user set", c.name)
+			return c.passwordError(own)
 		}
 		// The caller still has to open the cluster, which needs the rights of a restore.
 		for _, right := range []string{"acl|setuser", "acl|list", "flotilla|restore", "flotilla|backup"} {
@@ -97,6 +98,19 @@ func (c Caller) checkMayInstall(existing userSet, ch changes) error {
 		return fmt.Errorf("enforcing rights would lock you out, because your certificate for %q cannot get a user: use that of a client", c.name)
 	}
 	return nil
+}
+
+// passwordError explains why the caller could not log in as the user that it would get.
+func (c Caller) passwordError(own User) error {
+	switch {
+	case len(own.Parse().Passwords) == 0:
+		return fmt.Errorf("your own user %q would need a password, and the backup has none: "+
+			"first give the user one here with flotilla user set, and pass it with --login-password-file", c.name)
+	case c.password == access.Password{}, c.password == access.Hash(nil):
+		return fmt.Errorf("your own user %q would need a password: pass it with --login-password-file", c.name)
+	}
+	return fmt.Errorf("your own user %q would get the old cluster's rules, and then does not accept the password in --login-password-file: "+
+		"pass the one that it had there", c.name)
 }
 
 // needsUser reports whether enforcing rights would lock the caller out of a cluster that has these sets of users.

@@ -6,7 +6,7 @@
 //
 // A successor must not open while it is less protected than its source. [Transfer.Check] foresees that before anything
 // is written, and [Result.Exposure] says it afterwards. If an operator chooses to open it anyway, the [Result] names what
-// is unprotected, and so does the target's status.
+// is unprotected. The target's status shows missing users and enforcement.
 //
 // # What it refuses
 //

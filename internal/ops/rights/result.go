@@ -1,6 +1,7 @@
 package rights
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -28,6 +29,8 @@ type Result struct {
 	isCompared bool
 	target     userSet
 	isEnforced bool
+	// guardsDefault is true if the target demands a certificate, or its nodes have a password.
+	guardsDefault bool
 	// certificates has no nodes without TLS, and below feature level 9.
 	certificates shardmap.Certificates
 }
@@ -35,7 +38,23 @@ type Result struct {
 // IsComplete reports whether the target is known to lack none of the source's known rights.
 func (r Result) IsComplete() bool {
 	missing := r.missingRights()
-	return !missing.Users && !missing.Enforcement && len(r.missingFormerUsers()) == 0
+	return !missing.Users && !missing.Enforcement && len(r.missingFormerUsers()) == 0 && !r.lacksPassword()
+}
+
+var errNoPassword = errors.New("the old cluster needed the password in --resp-password-file, but the user default needs none here: " +
+	"start the nodes of this cluster with that flag")
+
+// lacksPassword reports whether the password of the source's nodes has no counterpart at the target, even once that has
+// the source's users.
+func (r Result) lacksPassword() bool {
+	if !r.source.HasNodePassword || r.guardsDefault {
+		return false
+	}
+	u, exists := setOf(r.target.missingOf(r.source))[access.Default]
+	if !exists {
+		u, exists = r.target[access.Default]
+	}
+	return !exists || (u.Parse().On && u.Parse().NoPass)
 }
 
 // missingFormerUsers returns the deleted users of the source whose certificates could register a node at the target.
@@ -63,6 +82,8 @@ func (r Result) Exposure() error {
 		return fmt.Errorf("cannot check the users of this cluster: %w", r.Err)
 	case r.IsComplete():
 		return nil
+	case r.lacksPassword():
+		return errNoPassword
 	case r.Err != nil:
 		return fmt.Errorf("the rights of the old cluster are not installed: %w", r.Err)
 	}
@@ -73,6 +94,9 @@ func (r Result) Exposure() error {
 func (r Result) Summary() string {
 	if !r.source.HasRights() || r.source.Err != nil || !r.IsComplete() {
 		return ""
+	}
+	if len(r.source.Users) == 0 && !r.isEnforced && r.source.HasNodePassword {
+		return "Like the old one, this cluster needs a password or a certificate"
 	}
 	text := "This cluster has the old one's " + report.CountWithNoun(len(r.source.Users), "user")
 	if r.isEnforced {
@@ -122,6 +146,9 @@ func (r Result) gaps() (gaps []string) {
 	}
 	if u, isMissing := setOf(missing)[access.Default]; isMissing && !u.IsUnchanged && r.isCompared && !r.isEnforced {
 		gaps = append(gaps, "the user default may do everything here, and needs no password unless the nodes have --resp-password-file")
+	}
+	if r.lacksPassword() {
+		gaps = append(gaps, errNoPassword.Error())
 	}
 	const untilEnforced = "Until flotilla access enforce has run, a certificate without a user may do everything"
 	switch {

@@ -56,6 +56,7 @@ func (t Transfer) compare(ctx context.Context) Result {
 		var current *flotillav1.Users
 		current, r.Err = t.Target.Users(ctx)
 		r.isCompared, r.target, r.isEnforced = current != nil, setOf(UsersOf(current)), current.GetEnforced()
+		r.guardsDefault = t.Caller.hasTLS || current.GetHasNodePassword()
 		r.certificates = mapcodec.DecodeUsers(current).Certificates
 	}
 	return r
@@ -68,7 +69,13 @@ func (t Transfer) Check(ctx context.Context) error {
 	if exposure := r.Exposure(); exposure == nil || r.Err != nil || t.Source.Err != nil {
 		return exposure
 	}
-	if !t.AddsUsers {
+	// These come first, because no flag that installs users would help.
+	switch {
+	case t.Source.needsEnforcement() && !r.isEnforced && !t.Caller.hasTLS:
+		return errNoTLS
+	case r.lacksPassword():
+		return errNoPassword
+	case !t.AddsUsers:
 		return ErrUntrusted
 	}
 	return t.Caller.checkMayInstall(r.target, t.changesFor(r))

@@ -114,6 +114,8 @@ func (u User) comparableRules() []string {
 type Source struct {
 	Users    []User
 	Enforced bool
+	// HasNodePassword is true if the nodes had --resp-password-file. No backup has that password, so it cannot be installed.
+	HasNodePassword bool
 	// FormerUsers is like shardmap.Certificates.FormerUsers.
 	FormerUsers []uint64
 	// Err says why Users is unknown, if it is. HasUnknownUsers is then true if there certainly were some.
@@ -129,13 +131,14 @@ type Source struct {
 
 // Outdated returns what is still known if the source has been superseded by users that are unknown, because of err.
 func (s Source) Outdated(err error) Source {
-	return Source{Err: err, Enforced: s.Enforced, HasUnknownUsers: s.HasRights(), MayHaveEnforced: s.HasRights()}
+	return Source{Err: err, Enforced: s.Enforced, HasNodePassword: s.HasNodePassword, HasUnknownUsers: s.HasRights(), MayHaveEnforced: s.HasRights()}
 }
 
 // ReplacedBy returns the rights for the keys of s, given those of the cluster that has taken its location over. They are
 // the successor's users. The enforcement of s still counts, because the successor may never have got its rights.
 func (s Source) ReplacedBy(successor Source, successorID string) Source {
 	successor.Enforced = successor.Enforced || s.Enforced
+	successor.HasNodePassword = successor.HasNodePassword || s.HasNodePassword
 	successor.FormerUsers = slices.Concat(s.FormerUsers, successor.FormerUsers)
 	successor.MayHaveEnforced = successor.MayHaveEnforced || s.MayHaveEnforced
 	if successor.Err != nil {
@@ -150,9 +153,9 @@ func (s Source) ReplacedBy(successor Source, successorID string) Source {
 	return successor
 }
 
-// HasRights reports whether the source may have had users, or enforced rights.
+// HasRights reports whether the source may have had users or a password, or enforced rights.
 func (s Source) HasRights() bool {
-	return len(s.Users) > 0 || s.HasUnknownUsers || s.MayHaveUsers || s.needsEnforcement()
+	return len(s.Users) > 0 || s.HasUnknownUsers || s.MayHaveUsers || s.HasNodePassword || s.needsEnforcement()
 }
 
 func (s Source) needsEnforcement() bool { return s.Enforced || s.MayHaveEnforced }

@@ -134,7 +134,8 @@ func (h *usersHandover) advise(ctx context.Context, repo *repository.Repository,
 	if h.isTakeOver || h.record == nil || h.record.Users == nil {
 		return
 	}
-	if h.advised != nil && h.advised.Revision == h.record.Users.Revision && h.advised.Unknown == h.record.Users.Unknown {
+	if h.advised != nil && h.advised.Revision == h.record.Users.Revision && h.advised.Unknown == h.record.Users.Unknown &&
+		h.advised.HasNodePassword == h.record.Users.HasNodePassword {
 		return
 	}
 	h.advised = h.record.Users

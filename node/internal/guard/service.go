@@ -31,6 +31,7 @@ func (g *Guard) GetUsers(ctx context.Context, r *flotillav1.GetUsersRequest) (*f
 		return nil, status.Error(codes.Unavailable, "this node has no shard map yet")
 	}
 	response := mapcodec.EncodeUsers(&shardmap.Access{Revision: t.Revision, Enforced: t.Enforced, Certificates: t.Certificates})
+	response.HasNodePassword = len(g.options.RedisPasswords) > 0
 	for _, u := range t.Users() {
 		rules := u.Rules()
 		if r.GetLimits() {
