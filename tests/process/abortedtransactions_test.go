@@ -232,6 +232,7 @@ func TestTooLargeTransactions(t *testing.T) {
 	}
 	largeValue := strings.Repeat("v", 1<<20)
 	checkRefused("MSET with too many keys", rdb.MSet(t.Context(), msetArgs(keys, "v")...).Err())
+	checkRefused("EXISTS with too many keys", rdb.Exists(t.Context(), keys...).Err())
 	checkRefused("MULTI with too many commands", multi(keys, "v"))
 	checkRefused("MSET with too many bytes", rdb.MSet(t.Context(), msetArgs(keys[:84], largeValue[:1_000_000])...).Err())
 	checkRefused("MULTI with too many bytes", multi(keys[:84], largeValue[:1_000_000]))
@@ -246,7 +247,7 @@ func TestTooLargeTransactions(t *testing.T) {
 	if err := rdb.MSet(t.Context(), msetArgs(keys[:opsWithinLimit], 1)...).Err(); err != nil {
 		t.Errorf("MSET with %d keys: %v", opsWithinLimit, err)
 	}
-	if n, err := rdb.Exists(t.Context(), keys...).Result(); err != nil || n != opsWithinLimit {
+	if n, err := rdb.DBSize(t.Context()).Result(); err != nil || n != opsWithinLimit {
 		t.Errorf("%d keys exist, %v; want %d", n, err, opsWithinLimit)
 	}
 	if err := multi(keys[:9], largeValue[:1_000_000]); err != nil {
