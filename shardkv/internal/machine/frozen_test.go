@@ -34,7 +34,7 @@ var frozenImports = map[string]string{
 	"lockqueue":   "IsKey",
 	"oldtext":     "IsAborted IsWatermark",
 	"ownership":   "IsMark",
-	"protocol":    "Exported Highest IsImportClient MayRenameFreeze ReadOnlyPrefix Successor Thawing",
+	"protocol":    "DamagedPrefix Exported Highest IsImportClient MayRenameFreeze ReadOnlyPrefix Successor Thawing",
 }
 
 // TestApplyReachesOnlyFrozenCode follows all references from the methods that apply entries. Whoever tunes what they
