@@ -40,10 +40,10 @@ func (c *Client) MultiGet(ctx context.Context, keys []string, options ...ReadOpt
 // Operations on keys of the same shard take effect in order, except for commands (CommandOp) that
 // also have keys in other shards.
 //
-// A batch is not atomic. Operations that fail have the error in their results, and the others take
-// effect. If a request, a write or a command has failed, Batch returns an error with the results.
-// For the last two it is an *OpError. A missing key or a false condition shows only in the results.
-// For an atomic change, use Txn.
+// A batch is not atomic: use Txn for that. An operation that fails has the error in its result, and
+// the others take effect. Batch then returns an error as well as the results. That is an *OpError,
+// unless a whole request has failed. A false condition, and a GetOp of a key that holds no string,
+// show only in the results.
 func (c *Client) Batch(ctx context.Context, ops ...Op) ([]OpResult, error) {
 	c.mistakeLog.warnOfOps("Batch", ops)
 	return c.batch(ctx, "batch", ops, nil)
