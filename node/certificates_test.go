@@ -44,7 +44,7 @@ func TestACertificateCannotEscapeToAUserWithoutAPassword(t *testing.T) {
 		s.expect(explicit, "SET other y", replyClosed)
 
 		s.change(enforce(true))
-		s.change(setUser("default", "-flushall nopass"))
+		s.change(setUser("default", "-flushall"))
 		s.change(deleteUser("late"))
 		s.expect(s.redis(n.Addresses().RESP, s.certOf("late")), "SET other y", "NOAUTH", "AUTH open anything", "WRONGPASS")
 	})
@@ -71,19 +71,24 @@ func TestACertificateMayBecomeDefaultIfThatGainsItNothing(t *testing.T) {
 	})
 }
 
-func TestTakingARightFromDefaultOpensItToNobody(t *testing.T) {
+func TestNoRuleOpensDefaultToACertificateWithoutAUser(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		n, _ := s.createWithFinder("")
-		as := func(name string) redisConn { return s.redis(n.Addresses().RESP, s.certOf(name)) }
-		s.change(setUser("operator", "on ~* &* +@all"))
-		operator := as("operator")
-		s.expect(operator, "ACL SETUSER default -flushall", "UNSUPPORTED", "ACL SETUSER default max-rate=1000", "OK",
-			"ACL SETUSER default off", "OK", "ACL SETUSER default on", "UNSUPPORTED")
-		s.expect(as("stranger"), "SET k v", "NOAUTH")
-		s.expect(operator, "ACL SETUSER default on nopass", "OK", "ACL SETUSER default -flushall", "OK")
-		s.expect(as("stranger"), "SET k v", "OK")
-		s.expect(operator, "ACL SETUSER default >secret", "OK", "ACL SETUSER default +flushall", "OK")
+		n, addrs := s.createWithFinder("")
+		s.change(enforce(false))
+		s.change(setUser("default", "-flushall"))
+		connected := s.redis(n.Addresses().RESP, s.certOf("stranger"))
+		s.expect(connected, "SET k v", "OK")
+		s.change(enforce(true))
+		s.expect(connected, "SET k v", replyClosed)
+		for _, rules := range []string{"-flushdb", "reset on nopass ~* &* +@all"} {
+			s.change(setUser("default", rules))
+			for _, addr := range addrs {
+				s.expect(s.redis(addr, s.certOf("stranger")), "SET k v", "NOAUTH", "AUTH default anything", "WRONGPASS")
+			}
+		}
+		s.change(setUser("default", ">secret"))
+		s.expect(s.redis(n.Addresses().RESP, s.certOf("stranger")), "AUTH secret", "OK", "SET k v", "OK")
 	})
 }
 

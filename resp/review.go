@@ -30,7 +30,7 @@ func (c *conn) accepts(t *access.Table, u *access.User, creds credentials) bool 
 		// A node's certificate can have no user, and enforcing rights takes nothing from it.
 		return true
 	case u.NoPass && !c.server.passwords.AreRequiredFor(u) && t.UserOfCertificate(c.certificate()) != nil:
-		// The client gains nothing. Enforcing rights locks an unchanged "default" only for certificates without a user.
+		// The client gains nothing. Enforcing rights locks "default" only for certificates without a user.
 		return true
 	}
 	return c.server.passwords.Accepts(t, u, creds.password)

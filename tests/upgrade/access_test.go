@@ -288,6 +288,24 @@ func TestAccessWithUsersThatAreNotEnforced(t *testing.T) {
 	r.checkClients()
 }
 
+func TestAccessWithEnforcedRightsAndAnOpenDefault(t *testing.T) {
+	r := beginAccessRoll(t, tlstest.NewCA(t, "ca"), 3)
+	for _, line := range []string{"user set ops on ~* &* +@all", "access enforce", "user set default resetkeys ~redis-*"} {
+		r.expect(line, nil, 0)
+	}
+	r.count("ops:1", r.as("ops")...)
+	r.countAtRedisPorts(r.configOf(r.ca.User(t, "cache")), "")
+	r.rollThereAndBackAndThere()
+
+	r.expectRefusedFinish(nil, `"cache"`)
+	r.expect("upgrade finish --adopt-clients", nil, 0, `created the user "cache"`)
+	r.checkClients()
+	stranger := r.RedisWith(redis.Options{Addr: r.RESP(0), TLSConfig: r.configOf(r.ca.User(t, "stranger"))})
+	if err := stranger.Get(t.Context(), "redis-n1").Err(); !redis.HasErrorPrefix(err, "NOAUTH") {
+		t.Errorf("a certificate without a user gets %v, want NOAUTH", err)
+	}
+}
+
 func TestAccessWithEnforcedRightsAndAStandby(t *testing.T) {
 	ca, key := tlstest.NewCA(t, "ca"), filepath.Join(t.TempDir(), "key")
 	tlstest.Replace(t, key, []byte(strings.Repeat("k", 32)))

@@ -16,8 +16,8 @@ import (
 type Table struct {
 	// Revision is the revision of the shard map in which the users last changed.
 	Revision uint64
-	// Enforced is true if a client's TLS certificate must belong to a node or a user. In that case the user Default
-	// accepts no login until an operator gives it a password or rules.
+	// Enforced is true if a client's TLS certificate must belong to a node or a user. In that case the rule nopass of
+	// the user Default admits no other certificate; see IsDefaultGuarded.
 	Enforced bool
 	// Provisional is true if the node has no shard map yet, and therefore does not know the users.
 	Provisional bool
@@ -93,19 +93,13 @@ func (t *Table) Accepts(u *User, p Password) bool {
 	if p.Among(u.Passwords) {
 		return true
 	}
-	return u.NoPass && (!t.Enforced || u.Revision != 0)
+	return u.NoPass && (u.Name != Default || !t.Enforced || !t.IsDefaultGuarded())
 }
 
-// OpensDefaultByAccident reports whether rules would let any certificate use Default without a password, although they
-// do not say nopass. Default starts with that rule, and enforcing rights overrides it only until its first change.
-func (t *Table) OpensDefaultByAccident(rules []string) bool {
-	isNoPass := func(rule string) bool { return strings.EqualFold(rule, "nopass") }
-	if !t.Enforced || t.Accepts(t.Stored(Default), Password{}) || slices.ContainsFunc(rules, isNoPass) {
-		return false
-	}
-	edited, err := Edit(Default, t.rulesByName[Default], rules)
-	u := Parse(Default, edited)
-	return err == nil && !AreOnlyLimits(rules) && u.On && u.NoPass
+// IsDefaultGuarded reports whether enforcing rights overrides the rule nopass of Default. That user starts with the rule,
+// so it does not show what an operator wants. Below feature level 9, any change of the user ends this protection.
+func (t *Table) IsDefaultGuarded() bool {
+	return len(t.nodeNames) > 0 || t.Stored(Default).Revision == 0
 }
 
 // NodePasswords holds the passwords that a node was given at its start. While the user "default" has the rule nopass,

@@ -196,13 +196,15 @@ func problemOf(t *access.Table, c *flotillav1.SeenClient) string {
 	u := t.User(string(c.Name))
 	defaultUser := t.User(access.Default)
 	isRedisDefault := c.Door == portRedis && u == defaultUser
+	// isDefaultsOwn is true for a certificate with the common name of that user; see Table.UserOfCertificate.
+	isDefaultsOwn := isRedisDefault && u.Revision != 0
 	if u != nil && (u.Revision == 0 || isRedisDefault) {
 		u = nil
 	}
 	switch {
 	case c.MayBeNode && t.IsNodeName(string(c.Name)):
 		return ""
-	case u == nil && c.Door == portRedis && defaultUser.Revision != 0 && t.Accepts(defaultUser, access.Password{}):
+	case u == nil && c.Door == portRedis && defaultUser.On && defaultUser.NoPass && (!t.IsDefaultGuarded() || isDefaultsOwn):
 		return ""
 	case u == nil && c.Door == portRedis:
 		return fmt.Sprintf("it gives no password, and there is no user %q for its certificate", c.Name)

@@ -83,6 +83,24 @@ func TestVerdictsOnClients(t *testing.T) {
 	if w.clientProblems()["redis x"] == "" {
 		t.Error("default has a password, but a client without one has no problem")
 	}
+	w.shardMap.Access.Nodes = []shardmap.NodeCertificate{{Node: 1, Name: "n1"}}
+	w.setUser("default", "on nopass")
+	if w.clientProblems()["redis x"] == "" {
+		t.Error("at feature level 9, a client without a user or a password has no problem")
+	}
+}
+
+func TestAnOpenDefaultHoldsUpTheUpgradeAlthoughRightsAreEnforced(t *testing.T) {
+	w := newWorldWithUsers(t, true /* enforced */)
+	w.call(callFrom(userCert("refused")), v1.Cluster_GetStatus_FullMethodName, nil)
+	w.SawUnnamed(userCert("cache"), clientAddr)
+	if all := w.ClientsWithoutUser(); len(all) > 0 {
+		t.Errorf("default is closed, but the upgrade would lock out %v", all)
+	}
+	w.setUser("default", "-flushall")
+	if all := w.ClientsWithoutUser(); len(all) != 1 || string(all[0].Name) != "cache" {
+		t.Errorf("the upgrade would lock out %v, want only cache", all)
+	}
 }
 
 func TestTheRecordOfClientsIsBounded(t *testing.T) {

@@ -54,27 +54,12 @@ func (g *Guard) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequ
 		return nil, status.Error(codes.FailedPrecondition, "rights cannot be enforced without TLS, because the gRPC port does not know who calls")
 	case r.GetEnforce() && c != nil && c.identity().unknownCert:
 		return nil, status.Errorf(codes.FailedPrecondition, "that would lock you out, because there is no user %q for your certificate: create it first", c.userName())
-	case g.opensDefault(r.GetSetUser()):
-		return nil, status.Error(codes.FailedPrecondition, "that would let certificates without a user act as default at the Redis port: "+
-			"add a password, resetpass or off to the rules, or nopass if you mean it")
 	}
 	response, err := g.options.Cluster.ChangeAccess(ctx, &flotillav1.ChangeAccessRequest{Change: r.GetChange()})
 	if err == nil && r.GetConfirm() && response.GetRevision() != 0 {
 		response.UnconfirmedNodes = g.AwaitConfirmations(ctx, response.Revision)
 	}
 	return response, err
-}
-
-// opensDefault reports whether a change, which may be nil, would open the user default by accident.
-func (g *Guard) opensDefault(change *flotillav1.SetUser) bool {
-	if string(change.GetName()) != access.Default || len(g.options.RedisPasswords) > 0 {
-		return false
-	}
-	var rules []string
-	for _, rule := range change.Rules {
-		rules = append(rules, string(rule))
-	}
-	return g.options.Users.Table().OpensDefaultByAccident(rules)
 }
 
 // GetAccessRecord implements the Access service.
@@ -127,7 +112,7 @@ func (g *Guard) warnings() (all []string) {
 		all = append(all, "without TLS, whoever reaches the gRPC port can claim to be a node, and may then do everything")
 	}
 	for _, u := range t.Users() {
-		if u.On && u.NoPass && u.Revision != 0 && (u.Name != access.Default || len(g.options.RedisPasswords) == 0) {
+		if u.Revision != 0 && g.options.RedisPasswords.Accepts(t, u, access.Password{}) {
 			all = append(all, fmt.Sprintf("any Redis client can log in as %q, which has the rule nopass", u.Name))
 		}
 	}

@@ -15,10 +15,9 @@ func (g *Guard) ClientsWithoutUser() (all []*flotillav1.SeenClient) {
 		return nil
 	}
 	t := g.options.Users.Table()
-	seen := g.lenient.snapshot().Clients
-	if !t.Enforced {
-		seen = append(seen, g.clients.snapshot().Clients...)
-	}
+	// If rights are enforced, the gRPC port already refuses certificates without a user.
+	seen := slices.DeleteFunc(g.clients.snapshot().Clients, func(c client) bool { return t.Enforced && c.Door != portRedis })
+	seen = append(seen, g.lenient.snapshot().Clients...)
 	slices.SortFunc(seen, func(a, b client) int { return b.Last.Compare(a.Last) })
 	// The leader collects the lists of all nodes, so a certificate is listed only with its latest host.
 	type listedClient struct {

@@ -202,8 +202,8 @@ func newEnforceCommand(g *cli.Globals) *cobra.Command {
 		Long: `Enforce rights again after --off, or before the upgrade from 0.8.0 is finished.
 This needs TLS. From then on:
   - a certificate must be that of a node or a user;
-  - Redis clients cannot use default without a password, unless you have changed
-    that user and left it the rule nopass;
+  - Redis clients cannot use default without a password. Before the upgrade is
+    finished, they can if you have changed that user and left it the rule nopass;
   - the web page asks for a password.
 
 The command first shows which clients of the last seven days would be refused. It

@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/ops/userfile"
@@ -42,15 +43,19 @@ use a node's certificate; without TLS, use --rescue.`,
 type userList struct {
 	all      []*access.User
 	enforced bool
+	// isDefaultGuarded is true if no rule can open the user "default" to a certificate without a user.
+	isDefaultGuarded bool
 }
 
 func getUsers(ctx context.Context, g *cli.Globals) (userList, error) {
 	response, err := admin.CallAccess(ctx, &g.Cluster, flotillav1.AccessClient.GetUsers, &flotillav1.GetUsersRequest{Limits: true})
-	return userList{enforced: response.GetEnforced(), all: report.ConvertAll(response.GetUsers(), func(w *flotillav1.User) *access.User {
+	all := report.ConvertAll(response.GetUsers(), func(w *flotillav1.User) *access.User {
 		u := access.Parse(w.Name, string(w.Rules))
 		u.Revision = w.Revision
 		return u
-	})}, err
+	})
+	hasNodeNames := len(mapcodec.DecodeUsers(response).Nodes) > 0
+	return userList{all: all, enforced: response.GetEnforced(), isDefaultGuarded: response.GetEnforced() && hasNodeNames}, err
 }
 
 func (us userList) find(name string) (*access.User, error) {

@@ -375,8 +375,9 @@ func (s *userSetter) warn(ctx context.Context, changes []userfile.Change) {
 		case u == nil, access.AreOnlyLimits(c.Rules):
 		case !u.On && !slices.ContainsFunc(c.Rules, func(rule string) bool { return strings.EqualFold(rule, "off") }):
 			fmt.Fprintf(s.stderr, "flotilla: warning: user %q is off until it gets the rule on\n", u.Name)
+		case u.Name == access.Default && userList.isDefaultGuarded:
 		case u.On && u.NoPass && u.Name == access.Default:
-			fmt.Fprintln(s.stderr, "flotilla: warning: default has the rule nopass: at nodes without --resp-password-file, Redis clients can use it without a password, also if rights are enforced")
+			fmt.Fprintln(s.stderr, "flotilla: warning: default has the rule nopass: at nodes without --resp-password-file, Redis clients can use it without a password")
 		case u.On && u.NoPass:
 			fmt.Fprintf(s.stderr, "flotilla: warning: any Redis client can log in as %q, which has the rule nopass; resetpass removes it\n", u.Name)
 		}
