@@ -299,7 +299,9 @@ func TestEveryRPCWithoutTLS(t *testing.T) {
 		}
 		for _, rules := range []string{">admin-pw", "resetpass"} {
 			s.change(setUser("default", "reset on ~* &* +@all "+rules))
-			s.callAll(n, "default without its password", caller, false /* isNode */, func(r rpc) bool { return hasWord(r.allowed, "operator") })
+			s.callAll(n, "default without its password", caller, false /* isNode */, func(r rpc) bool {
+				return hasWord(r.allowed, "operator") && r.method != "Usage/GetUsage"
+			})
 			s.callAll(n, "a node", node, true /* isNode */, allowAll)
 		}
 	})

@@ -29,12 +29,12 @@ func TestWithoutTLSCommandsNeedThePasswordOfDefault(t *testing.T) {
 			if !isFlag {
 				c.expect("user set default >secret", exitOK, "needs its password")
 			}
-			for _, line := range []string{"put k v", "get k", "scan", "user set app on ~app:* +@all >own", "user list", "access status", "backup create " + t.TempDir()} {
+			for _, line := range []string{"put k v", "get k", "scan", "usage", "user set app on ~app:* +@all >own", "user list", "access status", "backup create " + t.TempDir()} {
 				c.expect(line, exitFailed, "--login-password-file")
 				c.expect(line+loginWith(t, "wrong"), exitFailed, "does not have this password")
 				c.mustRun(line + login)
 			}
-			c.mustRun("status --check", "init --wait", "node list", "events", "settings set balancing off", "upgrade finish", "verify", "usage", "slow")
+			c.mustRun("status --check", "init --wait", "node list", "events", "settings set balancing off", "upgrade finish", "verify", "slow")
 
 			asApp := " --login app" + loginWith(t, "own")
 			c.mustRun("put app:1 v" + asApp)

@@ -185,7 +185,7 @@ func (c *caller) noteCall(id *identity, needed permission) {
 	switch {
 	case needed == needNothing, c.isOptional, c.login != nil:
 	case c.certificate == nil:
-		if id.unproven != nil && id.isBelowLevel9() && needed.needsPassword() {
+		if id.unproven != nil && id.isBelowLevel9() && needed.needsPassword(c.method) {
 			c.guard.lenient.noteCall(clientKey{Door: portGRPC, Host: access.HostIn(c.addr)}, needed)
 		}
 	case c.claimsNode && (id.isNode || id.mayJoin):
@@ -231,7 +231,7 @@ func (c *caller) refusal(id *identity, needed permission, request any) (r *acces
 		return nil, ""
 	}
 	u := id.user
-	if id.unproven != nil && !needed.needsPassword() {
+	if id.unproven != nil && !needed.needsPassword(c.method) {
 		u = id.unproven
 	}
 	r = checkPermission(u, needed, c.method)

@@ -170,9 +170,11 @@ func needOf(method string, request any) permission {
 }
 
 // needsPassword reports whether a caller without TLS must send the password of "default", if that user has one. The status
-// and the orders of operators reveal no keys, and stay open for jobs that have no password.
-func (p permission) needsPassword() bool {
-	return p != needNothing && p != needStatus && p != needChange
+// and the orders of operators reveal no keys, and stay open for jobs that have no password. Usage counts only the keys
+// that its caller may read, so it would show an empty cluster.
+func (p permission) needsPassword(method string) bool {
+	isOpen := p == needNothing || p == needStatus || p == needChange
+	return !isOpen || method == v1.Usage_GetUsage_FullMethodName
 }
 
 // requiresKnownUsers reports whether a node must know the users before it accepts a call. That is the case for calls that it
