@@ -84,6 +84,8 @@ type Options struct {
 	// internal/base/textfile.
 	RespPasswordTyped string
 	HTTPPasswordTyped string
+	// Development makes the web page show the names of keys without a login. HTTPListen must then be on loopback.
+	Development bool
 	// Pprof enables /debug/pprof.
 	Pprof bool
 

@@ -251,7 +251,7 @@ func (n *Node) newConsole(connections int) *console.Console {
 		Name:            n.options.Name,
 		Version:         release(),
 		PagesMax:        connections / 2,
-		MayShowKeyNames: httpport.MayShowKeyNames,
+		MayShowKeyNames: n.mayShowKeyNames,
 		Usage:           n.usageForPage,
 	})
 }

@@ -26,5 +26,9 @@ func (n *Node) newUsage() *usage.Server {
 func (n *Node) usageForPage(r *http.Request, q *flotillav1.GetUsageRequest) (report *flotillav1.UsageReport, hasNames bool, err error) {
 	user := n.servers.guard.UserOfVisitor(r)
 	report, err = n.servers.usage.Measure(r.Context(), user, q)
-	return report, user != nil || httpport.MayShowKeyNames(r), err
+	return report, user != nil || n.mayShowKeyNames(r), err
+}
+
+func (n *Node) mayShowKeyNames(r *http.Request) bool {
+	return httpport.MayShowKeyNames(r, n.options.Development)
 }

@@ -25,7 +25,7 @@ const darkPixelsScript = `(() => {
 // TestUsage checks that the page of a real cluster measures only after a click, and shows a large list.
 func TestUsage(t *testing.T) {
 	needBrowser(t)
-	c := processes.Bootstrap(t, 1, cluster.Shape{Shards: 64, Replicas: 1})
+	c := processes.BootstrapDev(t, 1, cluster.Shape{Shards: 64})
 	pipe := c.Redis(0).Pipeline()
 	for i := range 3000 {
 		pipe.Set(t.Context(), fmt.Sprintf("app:%s:%d", []string{"user", "user", "cart"}[i%3], i), strings.Repeat("v", 100), 0)

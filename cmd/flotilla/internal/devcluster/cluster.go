@@ -150,6 +150,7 @@ func (c *cluster) nodeOptions(i int) node.Options {
 		SharedBy:     len(c.slots),
 		OpenFiles:    node.OpenFilesLimit() / len(c.slots),
 		CPU:          o.CPU,
+		Development:  true,
 		Pprof:        o.Pprof,
 		Logger:       c.logger.With("node", name),
 	}

@@ -63,7 +63,7 @@ function draw() {
       exact ? 'Every key was read.' : `Estimated from ${many(report.keys_read, 'key')}. The truth is within the margins in 19 of 20 cases.`,
       ' Sizes are those of names and values, in one replica and before compression.',
       report.restricted && ' Only keys that you may read are counted.',
-      !report.has_names && ' Prefixes and keys are shown only after a login, or to a browser on the machine of the node.'));
+      !report.has_names && ' Prefixes and keys are shown only after a login: start the nodes with --http-password-file.'));
 }
 
 const table = (titles, rows, cells) => rows.length > 0 && h('table', {class: 'whole'},
