@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
+	"github.com/flotilla-kv/flotilla/node"
 )
 
 // endlessInput is an input that never ends.
@@ -77,8 +78,9 @@ func TestTxnPrintsResults(t *testing.T) {
 
 func TestATxnIsUndoneOnANode(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Adjust = func(i int, o *node.Options) { o.EtcdListen = c.Etcd(i) }
 		c.Bootstrap(1, smallShape)
-		c.mustRun("put a 100", "put b 20.50")
+		c.mustRun("put a 100", "put b 20.50", "etcd create team")
 		for _, want := range []struct {
 			flags []string
 			code  int
@@ -87,6 +89,9 @@ func TestATxnIsUndoneOnANode(t *testing.T) {
 			{nil, exitFailed, "nothing was changed"},
 			{[]string{"--independently", "--all-or-nothing"}, exitUsage, "independently"},
 			{[]string{"--independently"}, exitOK, "a 70\n"},
+			{[]string{"--all-or-nothing=false"}, exitOK, "a 40\n"},
+			{[]string{"--if", "a absent", "--else", "incr a"}, exitFailed, "the operations in --else have run"},
+			{[]string{"--if", "a absent", "--else", "put etcd:{team} v"}, exitFailed, "holds a virtual etcd"},
 		} {
 			var out strings.Builder
 			args := append([]string{"txn", "--server=" + c.GRPC(0), "incr a -30", "incr b 30"}, want.flags...)

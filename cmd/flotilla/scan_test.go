@@ -60,6 +60,9 @@ func TestDelOfAPrefixInAScript(t *testing.T) {
 		c.expect("del o/*", exitOK, "a key is not a pattern")
 		c.expect("del --prefix e", exitFailed, "holds a virtual etcd")
 		c.expect("del --prefix etcd:{team", exitFailed, "holds a virtual etcd")
+		for _, line := range []string{"put etcd:{team} v", "get etcd:{team}", "incr etcd:{team}"} {
+			c.expect(line, exitFailed, "holds a virtual etcd")
+		}
 		c.expect("del none etcd:{team} o/1", exitFailed, "only flotilla etcd delete can delete. That is key 2 of 3")
 		if after := c.keys("scan"); after != before {
 			t.Fatalf("refused commands have left %s of %s", after, before)

@@ -153,7 +153,7 @@ Only --stale gives a weaker guarantee.`,
 		}
 		item, err := c.Get(ctx, key, options...)
 		if err != nil {
-			return err
+			return explainWrongType(ctx, c, key, err)
 		}
 		if g.Output == "json" {
 			return cli.WriteJSON(out, toItemJSON(item))
@@ -211,7 +211,7 @@ condition holds; otherwise the exit code is 1.`,
 			return err
 		}
 		_, err = c.Put(ctx, key, value, options...)
-		return err
+		return explainWrongType(ctx, c, key, err)
 	})
 	command.PreRunE = func(c *cobra.Command, args []string) (err error) {
 		value, err = readValueArg(c.Context(), args[1], c.InOrStdin()) // This runs before --timeout starts.
@@ -269,7 +269,7 @@ changes and the exit code is 1.`,
 		if errors.Is(err, client.ErrConditionFailed) {
 			return fmt.Errorf("the value of %s is not %q: nothing was changed", report.PrintableKey(key), args[1])
 		}
-		return err
+		return explainWrongType(ctx, c, key, err)
 	})
 }
 
@@ -298,7 +298,7 @@ does not exist counts as 0. Write -- before a negative number.`,
 		}
 		value, err := c.Incr(ctx, key, delta)
 		if err != nil {
-			return err
+			return explainWrongType(ctx, c, key, err)
 		}
 		_, err = fmt.Fprintln(out, value)
 		return err

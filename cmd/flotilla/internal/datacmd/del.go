@@ -200,9 +200,7 @@ func (d *delCommand) deleteKeys(ctx context.Context, c *client.Client, keys []st
 	}
 	for i, key := range keys {
 		result, err := c.Delete(ctx, key)
-		if errors.Is(err, client.ErrWrongType) {
-			err = fmt.Errorf("%s holds a virtual etcd, which only flotilla etcd delete can delete", report.PrintableKey(key))
-		}
+		err = explainWrongType(ctx, c, key, err)
 		switch {
 		case err != nil && len(keys) > 1:
 			return 0, fmt.Errorf("%w. That is key %d of %d: those before it are deleted, and those after it are not", err, i+1, len(keys))

@@ -47,6 +47,8 @@ VALUE extends to the end of the argument and may contain spaces.`,
 		if err != nil {
 			return cli.NewUsageError(err)
 		}
+		// --all-or-nothing=false says the same as --independently.
+		independently = independently || (command.Flags().Changed("all-or-nothing") && !allOrNothing)
 		if independently {
 			t.Independently()
 		} else if allOrNothing {
@@ -55,7 +57,7 @@ VALUE extends to the end of the argument and may contain spaces.`,
 		result, err := t.Commit(ctx)
 		if failed := (*client.OpError)(nil); errors.As(err, &failed) {
 			return fmt.Errorf("nothing was changed, because an operation on %s would fail: %w",
-				report.PrintableKey(failed.Key), failed.Err)
+				report.PrintableKey(failed.Key), explainWrongType(ctx, c, failed.Key, failed.Err))
 		}
 		if err != nil {
 			return err
@@ -74,10 +76,13 @@ VALUE extends to the end of the argument and may contain spaces.`,
 			fmt.Fprintln(command.ErrOrStderr(),
 				"warning: an operation has failed, and below feature level 9 the others are not undone; see --all-or-nothing")
 		}
-		if !result.Succeeded {
-			return errors.New("a condition did not hold: the operations were not run")
+		switch {
+		case result.Succeeded:
+			return nil
+		case len(elseOps) > 0:
+			return errors.New("a condition did not hold, so the operations in --else have run")
 		}
-		return nil
+		return errors.New("a condition did not hold: the operations were not run")
 	})
 	command.Flags().StringArrayVar(&conditions, "if", nil, "run the operations only if this `CONDITION` holds; can be repeated")
 	command.Flags().StringArrayVar(&elseOps, "else", nil, "run this `OP` instead if a condition does not hold; can be repeated")
