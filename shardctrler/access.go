@@ -112,15 +112,20 @@ func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topolo
 }
 
 // missingRightsConcerns warns of the rights that a restore or a take-over has left out.
-func missingRightsConcerns(missing topology.MissingRights) []*flotillav1.Concern {
+func missingRightsConcerns(s *topology.State) []*flotillav1.Concern {
 	const dismissal = "If that is intended, run flotilla access dismiss"
+	missing := topology.MissingRightsOf(s)
 	var texts []string
 	if missing.Users {
-		texts = append(texts, "this cluster has the keys of another one, but did not get its users: set them with flotilla user set. "+dismissal)
+		texts = append(texts, "this cluster has the keys of another one, but did not get its users or passwords: set them with flotilla user set. "+
+			"If that is intended, or if the nodes now have the missing --resp-password-file, run flotilla access dismiss")
 	}
 	if missing.Enforcement {
-		texts = append(texts, "this cluster has the keys of one that enforced rights, or may have, but here a certificate "+
-			"without a user may do everything: run flotilla access enforce. "+dismissal)
+		remedy := "a certificate without a user may do everything: run flotilla access enforce. "
+		if topology.LacksTLS(s) {
+			remedy = "anyone can claim to be a node: start the nodes with TLS. "
+		}
+		texts = append(texts, "this cluster has the keys of one that enforced rights, or may have, but here "+remedy+dismissal)
 	}
 	return concern.Other.Warnings(texts...)
 }

@@ -27,7 +27,7 @@ const (
 func (r *Reconciler) oversee(s *topology.State, now time.Time) *flotillav1.Oversight {
 	o := &flotillav1.Oversight{Concerns: slices.Concat(r.stuckOperations(s, now), r.stuckMoves(s, now)), ZonesArriving: s.ZonesArriving(now)}
 	o.Concerns = append(o.Concerns, r.stalledGoals(s, o.Concerns)...)
-	o.Concerns = append(o.Concerns, missingRightsConcerns(topology.MissingRightsOf(s))...)
+	o.Concerns = append(o.Concerns, missingRightsConcerns(s)...)
 	for _, n := range s.Nodes {
 		if n.Drain && n.State != shardmap.NodeRemoved {
 			o.DrainedNodes = append(o.DrainedNodes, uint64(n.ID))

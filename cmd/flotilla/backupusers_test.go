@@ -32,6 +32,7 @@ import (
 const (
 	lacksUsers       = "did not get its users"
 	lacksEnforcement = "run flotilla access enforce"
+	lacksTLS         = "start the nodes with TLS"
 )
 
 // succession has a cluster that enforces rights, and an empty one with the same CA. Commands run as the user ops.
@@ -110,7 +111,7 @@ func (c testCluster) expectStatusWarns(want ...string) {
 	c.t.Helper()
 	time.Sleep(5 * time.Second)
 	printed := c.expect("status --check", exitOK, "")
-	for _, text := range []string{lacksUsers, lacksEnforcement} {
+	for _, text := range []string{lacksUsers, lacksEnforcement, lacksTLS} {
 		if isWanted := strings.Contains(strings.Join(want, "\n"), text); strings.Contains(printed, text) != isWanted {
 			c.t.Errorf("status --check printed %q, want the warnings %q", printed, want)
 		}
@@ -642,7 +643,7 @@ func TestRightsAreNotEnforcedWithoutTLS(t *testing.T) {
 		plain.expect("backup restore "+s.location, exitFailed, "nothing was restored: rights cannot be enforced without TLS")
 		plain.expect("user get app", exitFailed, "no user")
 		plain.mustRun("backup restore --no-users " + s.location)
-		plain.expectStatusWarns(lacksUsers, lacksEnforcement)
+		plain.expectStatusWarns(lacksUsers, lacksTLS)
 	})
 }
 

@@ -83,7 +83,9 @@ func TestASuccessorNeedsAPasswordIfTheOldNodesHadOne(t *testing.T) {
 		open.expect(restore, exitFailed, "--resp-password-file")
 		open.expect(restore+" --users", exitFailed, "nothing was restored")
 		open.mustRun("user set default >own", restore+loginWith(s.t, "own"))
-		s.old.startAnother().expect(restore+" --no-users", exitOK, "warning: the old cluster needed the password")
+		exposed := s.old.startAnother()
+		exposed.expect(restore+" --no-users", exitOK, "warning: the old cluster needed the password")
+		exposed.expectStatusWarns(lacksUsers)
 		expectNone(s.t, startWithPassword(s.t, "other").expect(restore, exitOK, ""), "warning", "0 users")
 		s.recent.mustRun(restore)
 

@@ -29,6 +29,7 @@ type Result struct {
 	isCompared bool
 	target     userSet
 	isEnforced bool
+	hasTLS     bool
 	// guardsDefault is true if the target demands a certificate, or its nodes have a password.
 	guardsDefault bool
 	// certificates has no nodes without TLS, and below feature level 9.
@@ -38,7 +39,7 @@ type Result struct {
 // IsComplete reports whether the target is known to lack none of the source's known rights.
 func (r Result) IsComplete() bool {
 	missing := r.missingRights()
-	return !missing.Users && !missing.Enforcement && len(r.missingFormerUsers()) == 0 && !r.lacksPassword()
+	return !missing.Users && !missing.Enforcement && len(r.missingFormerUsers()) == 0
 }
 
 var errNoPassword = errors.New("the old cluster needed the password in --resp-password-file, but the user default needs none here: " +
@@ -66,7 +67,7 @@ func (r Result) missingFormerUsers() []uint64 {
 }
 
 func (r Result) missingRights() *flotillav1.MissingRights {
-	lacksUsers := r.source.HasUnknownUsers || len(r.target.missingOf(r.source)) > 0
+	lacksUsers := r.source.HasUnknownUsers || len(r.target.missingOf(r.source)) > 0 || r.lacksPassword()
 	return &flotillav1.MissingRights{Users: lacksUsers, Enforcement: r.source.needsEnforcement() && !r.isEnforced}
 }
 
@@ -150,7 +151,10 @@ func (r Result) gaps() (gaps []string) {
 	if r.lacksPassword() {
 		gaps = append(gaps, errNoPassword.Error())
 	}
-	const untilEnforced = "Until flotilla access enforce has run, a certificate without a user may do everything"
+	untilEnforced := "Until flotilla access enforce has run, a certificate without a user may do everything"
+	if !r.hasTLS {
+		untilEnforced = "Until the nodes have TLS, anyone can claim to be a node"
+	}
 	switch {
 	case r.isEnforced:
 	case r.source.Enforced:

@@ -51,7 +51,7 @@ var ErrUntrusted = errors.New("this cluster lacks rights of the old one, and who
 
 // compare reads the target's users. It does not call the target unless the source has rights.
 func (t Transfer) compare(ctx context.Context) Result {
-	r := Result{source: t.Source}
+	r := Result{source: t.Source, hasTLS: t.Caller.hasTLS}
 	if t.Source.HasRights() {
 		var current *flotillav1.Users
 		current, r.Err = t.Target.Users(ctx)

@@ -172,6 +172,9 @@ func hasName(nodes []shardmap.NodeCertificate, name string) bool {
 	return slices.ContainsFunc(nodes, func(n shardmap.NodeCertificate) bool { return n.Name == name })
 }
 
+// LacksTLS reports whether the cluster is known to have no TLS. Below feature level 9, that is never known.
+func LacksTLS(s *State) bool { return s.Has(protocol.Level9) && len(s.certificates.Nodes) == 0 }
+
 // CertificateNamesOf returns the common names that a node has registered.
 func CertificateNamesOf(s *State, node raft.NodeID) []string { return s.certificates.NamesOf(node) }
 
