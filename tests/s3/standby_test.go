@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"path/filepath"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -83,7 +82,7 @@ func TestAStandbyFollowsThroughABucket(t *testing.T) {
 			return stop
 		}
 		newFollower := func() *standby.Follower {
-			return &standby.Follower{Repository: createRepository(t, standbyLink, ""), Standby: standbyNode, Dir: filepath.Join(t.TempDir(), "d"),
+			return &standby.Follower{Repository: createRepository(t, standbyLink, ""), Standby: standbyNode, TempDir: t.TempDir(),
 				Logf: t.Logf}
 		}
 		stopArchive := startArchive()

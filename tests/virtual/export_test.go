@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -41,7 +40,7 @@ func (r *regions) startExport(target *redistest.Server, onCount func()) *job {
 		return countingConn{conn, onCount}, err
 	}
 	e := &exporter.Export{Repository: r.repo(), Redis: remote.Server{Addr: target.Addr, Connect: connect}, Logf: r.t.Logf,
-		Dir:        filepath.Join(r.t.TempDir(), "d"),
+		TempDir:    r.t.TempDir(),
 		BeginStage: func(string) (backup.Progress, func()) { return nil, func() {} },
 	}
 	return startJob(r.t, func(ctx context.Context) error {

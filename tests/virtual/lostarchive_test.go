@@ -176,7 +176,7 @@ func TestARecordIsReplayedCompletelyOrNotAtAll(t *testing.T) {
 	inRegions(t, 1 /* nodes */, func(r *regions) {
 		t, ctx := r.t, r.t.Context()
 		r.startArchive(r.primary).stop()
-		m, err := backup.OpenReplayedCluster(ctx, r.repo(), r.primary.Map().GetClusterId(), filepath.Join(t.TempDir(), "m"), nil)
+		m, err := backup.OpenReplayedCluster(ctx, r.repo(), r.primary.Map().GetClusterId(), t.TempDir(), nil)
 		mustSucceed(t, err)
 		defer m.Close()
 		_, err = m.Changes(m.Last.Shards)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"sync"
@@ -112,8 +111,7 @@ func (r *regions) newFollower() *standby.Follower {
 		r.output = append(r.output, fmt.Sprintf(format, args...))
 		r.t.Logf(format, args...)
 	}
-	return &standby.Follower{Standby: backupNodes{r.standby}, Dir: filepath.Join(r.t.TempDir(), "d"),
-		Logf: say}
+	return &standby.Follower{Standby: backupNodes{r.standby}, TempDir: r.t.TempDir(), Logf: say}
 }
 
 // startFollower starts a follow process, which applies the archive to the standby.

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/flotilla-kv/flotilla/internal/base/unnamed"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 )
@@ -67,17 +68,8 @@ func Save(ctx context.Context, e virtual.Etcd, dir string, out io.Writer) (err e
 	return err
 }
 
-// createUnnamed creates a file in dir that vanishes when it is closed.
-func createUnnamed(dir string, _ int, _ os.FileMode) (*os.File, error) {
-	file, err := os.CreateTemp(dir, "etcd-snapshot-")
-	if err != nil {
-		return nil, err
-	}
-	if err := os.Remove(file.Name()); err != nil {
-		return nil, errors.Join(err, file.Close())
-	}
-	return file, nil
-}
+// createUnnamed is unnamed.Create in the form that bbolt needs.
+func createUnnamed(dir string, _ int, _ os.FileMode) (*os.File, error) { return unnamed.Create(dir) }
 
 func fill(ctx context.Context, e virtual.Etcd, db *bbolt.DB) error {
 	var revision, number int64

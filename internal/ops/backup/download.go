@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/flotilla-kv/flotilla/internal/base/unnamed"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
 
@@ -19,9 +20,9 @@ type download struct {
 	logs map[uint64]*io.SectionReader
 }
 
-// downloadLogs copies the logs of a record into a directory. The caller must close the result.
-func downloadLogs(ctx context.Context, repo *repository.Repository, r *Record, dir string) (*download, error) {
-	file, err := os.CreateTemp(dir, "record-")
+// downloadLogs copies the logs of a record into a temporary file. The caller must close the result.
+func downloadLogs(ctx context.Context, repo *repository.Repository, r *Record, tempDir string) (*download, error) {
+	file, err := unnamed.Create(tempDir)
 	if err != nil {
 		return nil, err
 	}
@@ -60,4 +61,4 @@ func (d *download) entries(group uint64) entrySource {
 	}
 }
 
-func (d *download) close() error { return errors.Join(d.file.Close(), os.Remove(d.file.Name())) }
+func (d *download) close() error { return d.file.Close() }

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 
 	"golang.org/x/sync/errgroup"
@@ -36,9 +35,9 @@ type ReplayedCluster struct {
 	// Last is the record whose cut the replayed cluster has reached.
 	Last *Record
 
-	repo *repository.Repository
-	dir  string
-	tail *Tail
+	repo    *repository.Repository
+	tempDir string
+	tail    *Tail
 	// pending holds the records after Last, sorted by cut.
 	pending []*Record
 	logs    map[raft.GroupID]*replayedLog
@@ -56,19 +55,19 @@ type replayedLog struct {
 	ended bool
 }
 
-// OpenReplayedCluster rebuilds a cluster as of its latest record, or returns ErrGap. It makes dir, and Close removes
-// it.
-func OpenReplayedCluster(ctx context.Context, repo *repository.Repository, cluster, dir string,
+// OpenReplayedCluster rebuilds a cluster as of its latest record, or returns ErrGap. It takes space in tempDir
+// until Close.
+func OpenReplayedCluster(ctx context.Context, repo *repository.Repository, cluster, tempDir string,
 	progress Progress) (*ReplayedCluster, error) {
 	records, err := LoadRecords(ctx, repo)
 	if err != nil {
 		return nil, err
 	}
-	return OpenReplayedClusterFrom(ctx, repo, cluster, records, dir, progress)
+	return OpenReplayedClusterFrom(ctx, repo, cluster, records, tempDir, progress)
 }
 
 // OpenReplayedClusterFrom is like OpenReplayedCluster, but uses only the given records, which must be sorted by cut.
-func OpenReplayedClusterFrom(ctx context.Context, repo *repository.Repository, cluster string, records []*Record, dir string,
+func OpenReplayedClusterFrom(ctx context.Context, repo *repository.Repository, cluster string, records []*Record, tempDir string,
 	progress Progress) (*ReplayedCluster, error) {
 	clusterRecords := RecordsOf(cluster, records)
 	if len(clusterRecords) == 0 {
@@ -81,7 +80,7 @@ func OpenReplayedClusterFrom(ctx context.Context, repo *repository.Repository, c
 	if err != nil {
 		return nil, fmt.Errorf("%w before record %s, which only a new backup can close", ErrGap, latest.Name)
 	}
-	m := &ReplayedCluster{repo: repo, dir: dir, logs: make(map[raft.GroupID]*replayedLog)}
+	m := &ReplayedCluster{repo: repo, tempDir: tempDir, logs: make(map[raft.GroupID]*replayedLog)}
 	m.Last = clusterRecords[slices.IndexFunc(clusterRecords, func(r *Record) bool { return r.Cut >= p.Cut })]
 	if n := m.Last.Shards; n == 0 || n&(n-1) != 0 {
 		return nil, fmt.Errorf("backup %s has %d shards: %w", m.Last.Name, n, repository.ErrDamaged)
@@ -91,8 +90,8 @@ func OpenReplayedClusterFrom(ctx context.Context, repo *repository.Repository, c
 		names = append(names, r.Name)
 	}
 	m.tail = NewTail(repo, cluster, names)
-	if m.Cluster, err = rebuild.Open(dir, p.Cut); err != nil {
-		return nil, errors.Join(err, os.RemoveAll(dir))
+	if m.Cluster, err = rebuild.Open(tempDir, p.Cut); err != nil {
+		return nil, err
 	}
 	m.SetHash(m.Last.Hash)
 	if err := m.install(ctx, p, progress); err != nil {
@@ -113,9 +112,6 @@ func (m *ReplayedCluster) SettleAtCut() error {
 	}
 	return nil
 }
-
-// Close frees what the replayed cluster has stored.
-func (m *ReplayedCluster) Close() error { return errors.Join(m.Cluster.Close(), os.RemoveAll(m.dir)) }
 
 func (m *ReplayedCluster) install(ctx context.Context, p *Plan, progress Progress) error {
 	b := &builder{repo: m.repo, cluster: m.Cluster, bytesRead: Meter{progress: progress, parts: 1}}
@@ -218,7 +214,7 @@ func (m *ReplayedCluster) isContinuedBy(r *Record) bool {
 // apply advances all groups to the cut of r, which must continue the replayed cluster's logs (see
 // ReplayedCluster.isContinuedBy). It is safe to repeat.
 func (m *ReplayedCluster) apply(ctx context.Context, r *Record) error {
-	logs, err := downloadLogs(ctx, m.repo, r, m.dir)
+	logs, err := downloadLogs(ctx, m.repo, r, m.tempDir)
 	if IsDamage(err) {
 		return AsGap(err)
 	}

@@ -42,10 +42,10 @@ type RebuiltCluster struct {
 	bytes int64
 }
 
-// Rebuild reconstructs a cluster's data as of a plan's cut. dir is for temporary files, about as large as the data, or
-// twice as large if it is restored into a cluster with another hash.
-func Rebuild(ctx context.Context, repo *repository.Repository, name string, p *Plan, dir string, progress Progress) (*RebuiltCluster, error) {
-	c, err := rebuild.Open(dir, p.Cut)
+// Rebuild reconstructs a cluster's data as of a plan's cut. It takes about as much space in tempDir as the data has,
+// or twice as much if it is restored into a cluster with another hash.
+func Rebuild(ctx context.Context, repo *repository.Repository, name string, p *Plan, tempDir string, progress Progress) (*RebuiltCluster, error) {
+	c, err := rebuild.Open(tempDir, p.Cut)
 	if err != nil {
 		return nil, err
 	}
@@ -89,7 +89,7 @@ func (b *RebuiltCluster) withHashOf(ctx context.Context, target shardmap.Shardin
 	return &RebuiltCluster{Name: b.Name, Shards: target.Shards, hash: target.Hash, cluster: resharded.Contents(), bytes: b.bytes}, nil
 }
 
-// Close frees what Rebuild has stored. The directory can then be deleted.
+// Close frees what Rebuild has stored.
 func (b *RebuiltCluster) Close() error { return b.cluster.Close() }
 
 // CountContents counts the keys and bytes in the backup.

@@ -23,8 +23,8 @@ const waitNoticeAfter = 10 * time.Second
 type Export struct {
 	Repository *repository.Repository
 	Redis      remote.Server
-	// Dir is a directory for temporary files, about as large as the data. It must not exist yet.
-	Dir string
+	// TempDir needs about as much space as the data. "" means the system's temporary directory.
+	TempDir string
 	// AcceptLoss leaves virtual etcds out, and allows a location at which the export cannot record its end.
 	AcceptLoss bool
 	// Logf tells the user what happens.
@@ -161,7 +161,7 @@ func (e *Export) turn(ctx context.Context) (done bool, err error) {
 func (e *Export) catchUp(ctx context.Context) (hasNewRecords bool, err error) {
 	if e.replayed == nil {
 		progress, end := e.BeginStage("read")
-		e.replayed, err = backup.OpenReplayedCluster(ctx, e.Repository, e.clusterID, e.Dir, progress)
+		e.replayed, err = backup.OpenReplayedCluster(ctx, e.Repository, e.clusterID, e.TempDir, progress)
 		end()
 		if err != nil {
 			return false, err

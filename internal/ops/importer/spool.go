@@ -6,6 +6,7 @@ import (
 	"os"
 	"sync"
 
+	"github.com/flotilla-kv/flotilla/internal/base/unnamed"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 )
 
@@ -17,12 +18,10 @@ var errTemp = errors.New("temporary files failed (see --temp)")
 
 // tempFile makes a file without a name, so that nothing is left if the process is killed.
 func tempFile(dir string) (*os.File, error) {
-	f, err := os.CreateTemp(dir, "flotilla-import-")
+	f, err := unnamed.Create(dir)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errTemp, err)
 	}
-	// This fails on Windows, which cannot remove an open file.
-	_ = os.Remove(f.Name())
 	return f, nil
 }
 

@@ -27,8 +27,8 @@ type Follower struct {
 	Standby    backup.Cluster
 	// Credentials are those with which Standby connects.
 	Credentials rights.Credentials
-	// Dir is a directory for temporary files, about as large as the data. It must not exist yet.
-	Dir string
+	// TempDir needs about as much space as the data. "" means the system's temporary directory.
+	TempDir string
 	// Logf tells the user what happens. Several goroutines may call it.
 	Logf func(format string, args ...any)
 	// BeginStage, if not nil, is called when a long step begins. Its argument is "read" for reading the archive, and
@@ -373,7 +373,7 @@ func (f *Follower) rebuild(ctx context.Context) (*backup.ReplayedCluster, error)
 	progress, end := f.stage("read")
 	defer end()
 	if f.intactRecords != nil {
-		return backup.OpenReplayedClusterFrom(ctx, f.Repository, f.primaryID, f.intactRecords, f.Dir, progress)
+		return backup.OpenReplayedClusterFrom(ctx, f.Repository, f.primaryID, f.intactRecords, f.TempDir, progress)
 	}
 	records, err := backup.LoadRecords(ctx, f.Repository)
 	if err != nil {
@@ -384,7 +384,7 @@ func (f *Follower) rebuild(ctx context.Context) (*backup.ReplayedCluster, error)
 		return nil, backup.AsGap(fmt.Errorf("it ends at %s, but the standby already has the writes until %s, and keeps them",
 			backup.TimeText(primaryRecords[len(primaryRecords)-1].Cut), backup.TimeText(standbyCut)))
 	}
-	return backup.OpenReplayedClusterFrom(ctx, f.Repository, f.primaryID, records, f.Dir, progress)
+	return backup.OpenReplayedClusterFrom(ctx, f.Repository, f.primaryID, records, f.TempDir, progress)
 }
 
 // load rebuilds the primary, and writes the slices that the standby does not have. If goBack has rolled the follower

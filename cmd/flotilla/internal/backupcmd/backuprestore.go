@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/unnamed"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
@@ -166,11 +167,9 @@ func printTakeOverHint(c *cobra.Command, repo *repository.Repository, cluster ba
 func restoreAll(c *cobra.Command, point *RestorePoint, repo *repository.Repository, name string, p *backup.Plan, nodes backup.Cluster,
 	bump cli.RevisionBump, users *restoredUsers) error {
 	ctx := c.Context()
-	dir, remove, err := backupjob.TempDir(point.TempDir)
-	if err != nil {
+	if err := unnamed.CheckDir(point.TempDir); err != nil {
 		return err
 	}
-	defer remove()
 	isRestored, err := backup.CheckRestorable(ctx, name, nodes)
 	if err != nil {
 		return err
@@ -179,7 +178,7 @@ func restoreAll(c *cobra.Command, point *RestorePoint, repo *repository.Reposito
 		fmt.Fprintf(c.OutOrStdout(), "restored backup %s: an earlier attempt had written all keys, and the cluster now serves them\n", name)
 		return nil
 	}
-	return point.rebuildIn(ctx, dir, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
+	return point.Rebuild(ctx, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
 		b.RaiseRevisions(int64(bump))
 		var warning string
 		b.BeforeOpening = func(ctx context.Context) error {

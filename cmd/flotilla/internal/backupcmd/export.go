@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
-	"github.com/flotilla-kv/flotilla/internal/ops/backupjob"
+	"github.com/flotilla-kv/flotilla/internal/base/unnamed"
 	"github.com/flotilla-kv/flotilla/internal/ops/exporter"
 )
 
@@ -47,12 +47,10 @@ needs to write to LOCATION, so that "flotilla freeze --undo" knows of its end.`,
 				return err
 			}
 			defer repo.Close()
-			dir, remove, err := backupjob.TempDir(f.temp)
-			if err != nil {
+			if err := unnamed.CheckDir(f.temp); err != nil {
 				return err
 			}
-			defer remove()
-			e := &exporter.Export{Repository: repo, Redis: target, Dir: dir, AcceptLoss: acceptLoss, Logf: linePrinter(c.OutOrStdout()),
+			e := &exporter.Export{Repository: repo, Redis: target, TempDir: f.temp, AcceptLoss: acceptLoss, Logf: linePrinter(c.OutOrStdout()),
 				BeginStage: stagePrinter(c.ErrOrStderr())}
 			keys, err := e.Run(ctx)
 			if errors.Is(err, context.Canceled) && ctx.Err() != nil {

@@ -10,9 +10,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/internal/base/unnamed"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
-	"github.com/flotilla-kv/flotilla/internal/ops/backupjob"
 	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 )
 
@@ -36,12 +36,10 @@ func (f *followFlags) withFollower(c *cobra.Command, g *cli.Globals, users repos
 		return err
 	}
 	defer nodes.Close()
-	dir, remove, err := backupjob.TempDir(f.temp)
-	if err != nil {
+	if err := unnamed.CheckDir(f.temp); err != nil {
 		return err
 	}
-	defer remove()
-	return use(&standby.Follower{Standby: successorOf(&g.Cluster, nodes, users), Credentials: credentialsOf(g), Dir: dir, Logf: linePrinter(c.OutOrStdout()),
+	return use(&standby.Follower{Standby: successorOf(&g.Cluster, nodes, users), Credentials: credentialsOf(g), TempDir: f.temp, Logf: linePrinter(c.OutOrStdout()),
 		BeginStage: stagePrinter(c.ErrOrStderr())})
 }
 

@@ -15,9 +15,9 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/internal/base/unnamed"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
-	"github.com/flotilla-kv/flotilla/internal/ops/backupjob"
 )
 
 // RestorePoint holds the flags that select a backup, or a time in an archive.
@@ -236,19 +236,13 @@ func (m *RestorePoint) Find(ctx context.Context, repo *repository.Repository, st
 // Rebuild reconstructs the cluster's data in a temporary directory, and passes it to the function use. It shows the
 // progress on out.
 func (m *RestorePoint) Rebuild(ctx context.Context, repo *repository.Repository, name string, p *backup.Plan, out io.Writer, use func(*backup.RebuiltCluster) error) error {
-	dir, remove, err := backupjob.TempDir(m.TempDir)
-	if err != nil {
+	// A wrong directory must not get the advice to restore an earlier time.
+	if err := unnamed.CheckDir(m.TempDir); err != nil {
 		return err
 	}
-	defer remove()
-	return m.rebuildIn(ctx, dir, repo, name, p, out, use)
-}
-
-// rebuildIn is like Rebuild, but uses dir for the temporary files.
-func (m *RestorePoint) rebuildIn(ctx context.Context, dir string, repo *repository.Repository, name string, p *backup.Plan, out io.Writer, use func(*backup.RebuiltCluster) error) error {
 	readStage := beginStage(out, "read")
 	defer readStage.end()
-	rebuilt, err := backup.Rebuild(ctx, repo, name, p, dir, readStage.progress)
+	rebuilt, err := backup.Rebuild(ctx, repo, name, p, m.TempDir, readStage.progress)
 	readStage.end()
 	if err != nil {
 		return m.withEarlierTime(ctx, repo, p, err)
