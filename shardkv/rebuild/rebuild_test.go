@@ -78,20 +78,12 @@ func TestRecordsCarryTheirLevel(t *testing.T) {
 // keysAt returns the keys that groups 2 and 3 held at a cut.
 func keysAt(t *testing.T, cut int64, groups ...*groupLog) (map[string]string, error) {
 	t.Helper()
-	c := New(statestore.OpenModel(statestore.NewModel(), nil), cut, shardkv.Limits{})
-	for i, h := range groups {
-		id := raft.GroupID(2 + i)
-		mark, next := emptySnapshot(t)
-		if err := c.Install(id, mark, next); err != nil {
-			t.Fatal(err)
-		}
-		extended := *h
-		extended.add(machine.TimeOnly{Moment: startTimeMs + 1_000_000}) // This moment is after every cut.
-		passedCut, err := c.Apply(id, extended.entries)
-		if !passedCut || err != nil {
-			t.Fatalf("applying the log of group %d returned %v, %v; want it to pass the cut", id, passedCut, err)
-		}
-	}
+	return settledKeys(t, replay(t, nil, cut, groups...))
+}
+
+// settledKeys settles a cluster with two shards, and returns its keys.
+func settledKeys(t *testing.T, c *Cluster) (map[string]string, error) {
+	t.Helper()
 	if err := c.Settle(2 /* shardCount */); err != nil {
 		return nil, err
 	}
@@ -329,5 +321,87 @@ func TestARestoredKeyBringsItsPages(t *testing.T) {
 	}
 	if _, ok := changes.Names[0][string(page)]; err != nil || !ok {
 		t.Errorf("the changes are %v (error %v), want the key's page among them", changes.Names, err)
+	}
+}
+
+// replay returns a cluster whose groups 2 and 3 have applied their logs up to a cut. They start from the states of an
+// earlier cluster, as in a backup, or from empty states if that is nil.
+func replay(t *testing.T, earlier *Cluster, cut int64, logs ...*groupLog) *Cluster {
+	t.Helper()
+	c := New(statestore.OpenModel(statestore.NewModel(), nil), cut, shardkv.Limits{})
+	for i, h := range logs {
+		id := raft.GroupID(2 + i)
+		mark, next := emptySnapshot(t)
+		if earlier != nil {
+			snapshot, err := earlier.groups[id].replica.Snapshot()
+			if err != nil {
+				t.Fatal(err)
+			}
+			mark, next = snapshot.Mark, snapshot.Next
+		}
+		if err := c.Install(id, mark, next); err != nil {
+			t.Fatal(err)
+		}
+		extended := *h
+		extended.add(machine.TimeOnly{Moment: startTimeMs + 1_000_000}) // This moment is after every cut.
+		if passedCut, err := c.Apply(id, extended.entries); !passedCut || err != nil {
+			t.Fatalf("applying the log of group %d returned %v, %v; want it to pass the cut", id, passedCut, err)
+		}
+	}
+	return c
+}
+
+// TestAFailingTransactionIsInNoBackup adds to a value that is no integer, beside writes that would succeed. The backup
+// copies the states at each step of that transaction, and has its cut at each later one.
+func TestAFailingTransactionIsInNoBackup(t *testing.T) {
+	for _, test := range []struct {
+		name                        string
+		participantValue, homeValue string
+		verdict                     machine.Verdict
+	}{
+		{"at the participant", "20.50", "20", machine.VerdictAborted},
+		{"at the home", "20", "20.50", machine.VerdictAborted},
+		{"nowhere", "20", "20", machine.VerdictComparesHold},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			begin := func(shard shardmap.ShardID, key, value string) (*groupLog, []machine.TxnPart) {
+				h := newGroupLog(shard)
+				h.add(&machine.RaiseLevel{Level: protocol.Level9}, &machine.Write{Shard: shard, Ops: []machine.Op{put(key, value)}})
+				incr := machine.Op{Kind: machine.OpIncr, Key: []byte(key), Delta: 30, MustSucceed: true}
+				return h, []machine.TxnPart{{Shard: shard, Ops: []machine.Op{put(key+"-new", "1"), incr}}}
+			}
+			participantLog, participantParts := begin(0, "a", test.participantValue)
+			homeLog, homeParts := begin(1, "b", test.homeValue)
+			before := homeLog.now
+			session := machine.Session{ID: machine.SessionID{Client: 7, Birth: startTimeMs}, Seq: 1, Lowest: 1}
+			home := machine.TxnNumber{Shard: 1, ID: session.ID, Seq: 1}
+			participant := machine.TxnNumber{Shard: 0, ID: session.ID, Seq: 1}
+
+			participantLog.add(&machine.Prepare{Shard: 0, Session: session, Home: home, Parts: participantParts})
+			intent := replay(t, nil, participantLog.now, participantLog).groups[2].intents[participant]
+			if intent == nil {
+				t.Fatal("the transaction is not prepared")
+			}
+			homeLog.now = participantLog.now
+			homeLog.add(&machine.Decide{Shard: 1, Session: session, Moment: participantLog.now, Verdict: intent.Verdict,
+				OpsFail: len(intent.Failures) > 0, Participants: []machine.TxnNumber{participant}, Parts: homeParts})
+			decidedAt := homeLog.now
+			participantLog.now = decidedAt
+			participantLog.add(&machine.Resolve{Number: participant, Verdict: test.verdict, Moment: decidedAt})
+
+			for copiedAt := before; copiedAt <= participantLog.now; copiedAt++ {
+				states := replay(t, nil, copiedAt, participantLog, homeLog)
+				for cut := copiedAt; cut <= participantLog.now; cut++ {
+					want := fmt.Sprintf("map[a:%s b:%s]", test.participantValue, test.homeValue)
+					if test.verdict == machine.VerdictComparesHold && cut >= decidedAt {
+						want = "map[a:50 a-new:1 b:50 b-new:1]"
+					}
+					values, err := settledKeys(t, replay(t, states, cut, participantLog, homeLog))
+					if got := fmt.Sprint(values); err != nil || got != want {
+						t.Errorf("copied at step %d, cut at step %d: got the keys %s and the error %v, want %s", copiedAt-before, cut-before, got, err, want)
+					}
+				}
+			}
+		})
 	}
 }
