@@ -55,8 +55,8 @@ type Archive struct {
 }
 
 // Run saves records until ctx ends. It continues from the archive's last record or from a later backup, if the nodes
-// still have the log since then. Otherwise it first copies the states of the groups. Spans tells which times can be
-// restored.
+// still have the log since then. Otherwise it first copies the states of the groups. It passes over damaged records, and
+// those that depend on them. Spans tells which times can be restored.
 //
 // Once an archive has saved a record at the location, Run retries every failure but repository.ErrEmptied. Before that,
 // it retries only failures that are likely to be temporary, such as a server or node that has stopped responding.
@@ -163,16 +163,12 @@ func (a *Archive) run(ctx context.Context) error {
 		return err
 	}
 	defer func() { lock.release(lock.begunCopies()) }()
-	records, err := LoadRecords(ctx, a.Repository)
-	if errors.Is(err, repository.ErrDamaged) {
-		// Without a newer backup, a restore would take an older record for the newest.
-		return fmt.Errorf("%w. Run flotilla backup create, and then delete that file", err)
-	}
+	listing, err := ListRecords(ctx, a.Repository)
 	if err != nil {
 		return err
 	}
-	a.noteEarlierArchive(records)
-	s, err := startSeries(ctx, a.Cluster, a.Repository, records, a.stalls)
+	a.noteEarlierArchive(listing.Records)
+	s, err := startSeries(ctx, a.Cluster, a.Repository, listing.Records, a.stalls)
 	if err != nil {
 		return err
 	}
@@ -189,8 +185,9 @@ func (a *Archive) run(ctx context.Context) error {
 		a.keeper.setRecord(s.resumeFrom[0], s.m)
 	}
 	previous := new(Record)
-	if len(s.resumeFrom) > 0 {
-		previous = s.resumeFrom[0]
+	// A take-over may have seen a freeze even in a record that cannot be restored.
+	if latest := resumeCandidates(RecordsOf(s.clusterID, listing.Records)); len(latest) > 0 {
+		previous = latest[0]
 	}
 	var rights freezeRights
 	for {
@@ -248,8 +245,8 @@ func (a *Archive) checkOwner(ctx context.Context) error {
 	}
 	if err != nil && !a.hasSavedRecord && !errors.Is(err, ErrOtherCluster) {
 		// If the records cannot be read, hasSavedRecord stays false and the archive ends with err.
-		records, _ := LoadRecords(ctx, a.Repository)
-		a.noteEarlierArchive(records)
+		listing, _ := ListRecords(ctx, a.Repository)
+		a.noteEarlierArchive(listing.Records)
 	}
 	return err
 }

@@ -137,7 +137,8 @@ func startSeries(ctx context.Context, cluster Cluster, repo *repository.Reposito
 		return nil, err
 	}
 	s := &series{cluster: cluster, clusterID: m.ClusterID, repo: repo, copiers: make(map[raft.GroupID]*copier), m: m, stalls: stalls}
-	s.resumeFrom = resumeCandidates(RecordsOf(m.ClusterID, records))
+	// If the series continued a record that cannot be restored, none of its own could be.
+	s.resumeFrom = resumeCandidates(Restorable(RecordsOf(m.ClusterID, records)))
 	ctx, cancel := context.WithCancel(ctx)
 	s.copierTasks, s.ctx = errgroup.WithContext(ctx)
 	s.stop = func() {

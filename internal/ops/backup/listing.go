@@ -2,7 +2,9 @@ package backup
 
 import (
 	"context"
+	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
@@ -27,4 +29,26 @@ func (l Listing) DamagedAfter(r *Record) string {
 		return l.Damaged[i]
 	}
 	return ""
+}
+
+// CheckLatest returns an error that matches repository.ErrDamaged if a cluster's latest time may need a damaged record.
+func (l Listing) CheckLatest(cluster string) error {
+	if len(l.Damaged) == 0 {
+		return nil
+	}
+	records := RecordsOf(cluster, l.Records)
+	if len(records) > 0 && l.DamagedAfter(records[len(records)-1]) == "" && len(Restorable(records)) == len(records) {
+		return nil
+	}
+	newest := slices.MaxFunc(l.Damaged, func(a, b string) int { return strings.Compare(timeInName(a), timeInName(b)) })
+	return fmt.Errorf("record %s is %w", newest, repository.ErrDamaged)
+}
+
+// ListForLatest is ListRecords for a caller that needs a cluster's latest time; see CheckLatest.
+func ListForLatest(ctx context.Context, repo *repository.Repository, cluster string) (Listing, error) {
+	l, err := ListRecords(ctx, repo)
+	if err != nil {
+		return l, err
+	}
+	return l, l.CheckLatest(cluster)
 }

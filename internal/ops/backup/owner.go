@@ -23,9 +23,14 @@ func EnsureOwner(ctx context.Context, repo *repository.Repository, cluster strin
 		return err
 	}
 	if owner == "" && !takeOver {
-		records, err := LoadRecords(ctx, repo)
+		listing, err := ListRecords(ctx, repo)
 		if err != nil {
 			return err
+		}
+		records := listing.Records
+		if len(records) == 0 && len(listing.Damaged) > 0 {
+			return fmt.Errorf("it is unknown whose backups %s has, because %w. If they are this cluster's, "+
+				"run flotilla backup create with --take-over and --accept-loss once", repo, listing.CheckLatest(cluster))
 		}
 		if len(records) > 0 && len(RecordsOf(cluster, records)) == 0 {
 			owner = records[len(records)-1].ClusterID

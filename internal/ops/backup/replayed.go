@@ -59,17 +59,17 @@ type replayedLog struct {
 // until Close.
 func OpenReplayedCluster(ctx context.Context, repo *repository.Repository, cluster, tempDir string,
 	progress Progress) (*ReplayedCluster, error) {
-	records, err := LoadRecords(ctx, repo)
+	listing, err := ListForLatest(ctx, repo, cluster)
 	if err != nil {
 		return nil, err
 	}
-	return OpenReplayedClusterFrom(ctx, repo, cluster, records, tempDir, progress)
+	return OpenReplayedClusterFrom(ctx, repo, cluster, listing, tempDir, progress)
 }
 
-// OpenReplayedClusterFrom is like OpenReplayedCluster, but uses only the given records, which must be sorted by cut.
-func OpenReplayedClusterFrom(ctx context.Context, repo *repository.Repository, cluster string, records []*Record, tempDir string,
+// OpenReplayedClusterFrom is like OpenReplayedCluster, but uses only the given records.
+func OpenReplayedClusterFrom(ctx context.Context, repo *repository.Repository, cluster string, listing Listing, tempDir string,
 	progress Progress) (*ReplayedCluster, error) {
-	clusterRecords := RecordsOf(cluster, records)
+	clusterRecords := RecordsOf(cluster, listing.Records)
 	if len(clusterRecords) == 0 {
 		return nil, fmt.Errorf("%s has %w of cluster %s yet", repo, ErrNoArchive, cluster)
 	}
@@ -85,8 +85,8 @@ func OpenReplayedClusterFrom(ctx context.Context, repo *repository.Repository, c
 	if n := m.Last.Shards; n == 0 || n&(n-1) != 0 {
 		return nil, fmt.Errorf("backup %s has %d shards: %w", m.Last.Name, n, repository.ErrDamaged)
 	}
-	var names []string
-	for _, r := range records {
+	names := slices.Clone(listing.Damaged)
+	for _, r := range listing.Records {
 		names = append(names, r.Name)
 	}
 	m.tail = NewTail(repo, cluster, names)

@@ -30,6 +30,17 @@ func Spans(records []*Record) (spans []Span) {
 	return merged
 }
 
+// Restorable returns the records of a cluster up to the last one whose cut can be restored. Later ones depend on a record that
+// is missing or damaged. The records must be sorted by cut.
+func Restorable(records []*Record) []*Record {
+	for i, start := range slices.Backward(restorableStarts(records)) {
+		if start <= records[i].Cut {
+			return records[:i+1]
+		}
+	}
+	return nil
+}
+
 // never stands for a moment that does not come.
 const never = math.MaxInt64
 

@@ -89,10 +89,13 @@ func archiveReport(records []*backup.Record, r *backup.Record) string {
 			previousEnd = other.Cut
 		}
 	}
-	since := r.Cut
+	// restorableEnd is before previousEnd if the last records depend on a damaged one.
+	since, restorableEnd := r.Cut, previousEnd
 	for _, s := range backup.Spans(records) {
 		if s.From <= r.Cut && r.Cut <= s.To {
 			since = s.From
+		} else if s.To < r.Cut {
+			restorableEnd = s.To
 		}
 	}
 	from := backup.TimeText(since)
@@ -100,7 +103,7 @@ func archiveReport(records []*backup.Record, r *backup.Record) string {
 	case previousEnd == 0:
 		return "The archive begins at " + from
 	case previousEnd < since:
-		return fmt.Sprintf("The archive has nothing between %s and %s. It continues, and has any time since then", backup.TimeText(previousEnd), from)
+		return fmt.Sprintf("The archive has nothing between %s and %s. It continues, and has any time since then", backup.TimeText(min(previousEnd, restorableEnd)), from)
 	}
 	return "The archive continues. It has any time since " + from
 }
@@ -136,11 +139,9 @@ func (a *Archiver) afterSave(ctx context.Context, r *backup.Record) error {
 	}
 	// Report after the first record, and whenever a group was added, was removed or had to be copied again.
 	if r.HasState() || len(r.Groups) != a.groupCount {
-		records, err := backup.LoadRecords(ctx, a.Repository)
-		if err != nil {
+		if err := a.printCoverage(ctx, r); err != nil {
 			return err
 		}
-		fmt.Fprintln(a.Out, archiveReport(backup.RecordsOf(r.ClusterID, records), r))
 	}
 	if names := r.BrokenKeys(); len(names) > 0 {
 		PrintBrokenKeys(a.Out, names)
@@ -153,6 +154,24 @@ func (a *Archiver) afterSave(ctx context.Context, r *backup.Record) error {
 	a.groupCount = len(r.Groups)
 	a.compactor.mustKeepAll.Store(a.lostShards.mustKeepAll())
 	a.compactor.addRecord(ctx, r)
+	return nil
+}
+
+// printCoverage says which times the archive has after saving r. It fails if r cannot be restored, so that the archive
+// starts again from a record that can.
+func (a *Archiver) printCoverage(ctx context.Context, r *backup.Record) error {
+	listing, err := backup.ListRecords(ctx, a.Repository)
+	if err != nil {
+		return err
+	}
+	records := backup.RecordsOf(r.ClusterID, listing.Records)
+	if len(backup.Restorable(records)) < len(records) {
+		return errors.New("its last records depend on one that is damaged or missing")
+	}
+	if len(listing.Damaged) > 0 {
+		fmt.Fprintln(a.Out, "The archive continues, but a record is damaged.", damageAdvice(a.Repository, listing))
+	}
+	fmt.Fprintln(a.Out, archiveReport(records, r))
 	return nil
 }
 

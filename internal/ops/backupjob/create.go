@@ -91,7 +91,9 @@ func (b *Creation) Run(ctx context.Context) error {
 		return errors.Join(err, b.brokenError(r.Name, len(names)))
 	}
 	if b.mayPrune() {
-		err = errors.Join(err, pruneAndPrint(ctx, b.Out, b.Repository, b.Retention))
+		if pruneErr := pruneAndPrint(ctx, b.Out, b.Repository, b.Retention); pruneErr != nil {
+			err = errors.Join(err, fmt.Errorf("backup %s is saved, but %w", r.Name, pruneErr))
+		}
 	}
 	return err
 }

@@ -132,11 +132,22 @@ func (b *Creation) checkTakeOver(ctx context.Context, s *flotillav1.ClusterStatu
 	if b.Options.AcceptLoss || backup.IsReplaced(ctx, b.Repository, s.GetClusterId()) { // backup.Create checks a replaced cluster itself.
 		return nil
 	}
-	records, err := backup.LoadRecords(ctx, b.Repository)
-	if err != nil || len(records) == 0 {
+	listing, err := backup.ListRecords(ctx, b.Repository)
+	if err != nil {
 		return err
 	}
-	last := records[len(records)-1]
+	last := new(backup.Record)
+	if n := len(listing.Records); n > 0 {
+		last = listing.Records[n-1]
+	}
+	// A damaged record may be the only sign that another cluster has stored something.
+	if damaged := listing.DamagedAfter(last); damaged != "" && (last.ClusterID == "" || last.ClusterID == s.GetClusterId()) {
+		return fmt.Errorf("nothing was changed: record %s is damaged, so it is unknown which cluster last wrote to %s. "+
+			"If this cluster replaces that one, add --accept-loss", damaged, b.Repository)
+	}
+	if len(listing.Records) == 0 {
+		return nil
+	}
 	if last.ClusterID == s.GetClusterId() {
 		return b.Confirm(fmt.Sprintf("Another cluster has taken %s over, and has stored nothing there yet. "+
 			"If it serves clients, it can then make no backups.", b.Repository))

@@ -373,18 +373,18 @@ func (f *Follower) rebuild(ctx context.Context) (*backup.ReplayedCluster, error)
 	progress, end := f.stage("read")
 	defer end()
 	if f.intactRecords != nil {
-		return backup.OpenReplayedClusterFrom(ctx, f.Repository, f.primaryID, f.intactRecords, f.TempDir, progress)
+		return backup.OpenReplayedClusterFrom(ctx, f.Repository, f.primaryID, backup.Listing{Records: f.intactRecords}, f.TempDir, progress)
 	}
-	records, err := backup.LoadRecords(ctx, f.Repository)
+	listing, err := backup.ListForLatest(ctx, f.Repository, f.primaryID)
 	if err != nil {
 		return nil, err
 	}
 	// The location may have lost its last records, or may have been restored from an old copy.
-	if primaryRecords, standbyCut := backup.RecordsOf(f.primaryID, records), f.reporter.current().cut; len(primaryRecords) > 0 && primaryRecords[len(primaryRecords)-1].Cut < standbyCut {
+	if primaryRecords, standbyCut := backup.RecordsOf(f.primaryID, listing.Records), f.reporter.current().cut; len(primaryRecords) > 0 && primaryRecords[len(primaryRecords)-1].Cut < standbyCut {
 		return nil, backup.AsGap(fmt.Errorf("it ends at %s, but the standby already has the writes until %s, and keeps them",
 			backup.TimeText(primaryRecords[len(primaryRecords)-1].Cut), backup.TimeText(standbyCut)))
 	}
-	return backup.OpenReplayedClusterFrom(ctx, f.Repository, f.primaryID, records, f.TempDir, progress)
+	return backup.OpenReplayedClusterFrom(ctx, f.Repository, f.primaryID, listing, f.TempDir, progress)
 }
 
 // load rebuilds the primary, and writes the slices that the standby does not have. If goBack has rolled the follower

@@ -142,13 +142,14 @@ func (f *Follower) checkRebuildable(ctx context.Context, state standbyState) err
 	if owner, _ := f.Repository.Owner(ctx); owner != f.primaryID {
 		return nil
 	}
-	records, _ := backup.LoadRecords(ctx, f.Repository)
-	if records = backup.RecordsOf(f.primaryID, records); len(records) == 0 {
-		return nil
+	listing, _ := backup.ListRecords(ctx, f.Repository)
+	problem := listing.CheckLatest(f.primaryID)
+	if records := backup.RecordsOf(f.primaryID, listing.Records); problem == nil && len(backup.Restorable(records)) < len(records) {
+		problem = backup.ErrGap
 	}
-	if _, err := backup.PlanForMoment(records, records[len(records)-1].Cut); err != nil {
+	if problem != nil {
 		return fmt.Errorf("nothing was changed: %w, and no follower runs. Run flotilla backup create at the primary, "+
-			"or use --accept-loss if the primary is lost", backup.ErrGap)
+			"or use --accept-loss if the primary is lost", problem)
 	}
 	return nil
 }
