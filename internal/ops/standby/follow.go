@@ -24,7 +24,9 @@ const followPause = time.Second
 // Follower keeps a standby equal to the cluster that archives to a location, and opens the standby after TakeOver.
 type Follower struct {
 	Repository *repository.Repository
-	Standby    backup.Cluster
+	// Reopen, if not nil, opens the location again by its name. Run uses it to find a location that was started anew.
+	Reopen  func(context.Context) (*repository.Repository, error)
+	Standby backup.Cluster
 	// Credentials are those with which Standby connects.
 	Credentials rights.Credentials
 	// TempDir needs about as much space as the data. "" means the system's temporary directory.
@@ -38,6 +40,7 @@ type Follower struct {
 	// primaryID and standbyID are the cluster IDs of the primary and of the standby.
 	primaryID, standbyID string
 	target               *backup.Target
+	relocation           relocation
 	// syncer is nil while there is no replayed cluster.
 	syncer   *syncer
 	stalls   *backup.StallReporter
@@ -62,6 +65,7 @@ type Follower struct {
 // and of the standby. It returns an error if another process has opened the standby, another follower has started, or
 // the archive is damaged at a take-over.
 func (f *Follower) Run(ctx context.Context) error {
+	defer f.relocation.close()
 	if err := f.begin(ctx); err != nil {
 		return err
 	}
@@ -188,6 +192,7 @@ func (f *Follower) follow(ctx context.Context) error {
 // followArchive calls f.turn until the standby is complete.
 func (f *Follower) followArchive(ctx context.Context) error {
 	for {
+		f.findNewLocation(ctx)
 		complete, err := f.turn(ctx)
 		if f.takeOver.AcceptLoss && f.intactRecords == nil && isUnusable(err) {
 			if err = f.goBack(ctx); err == nil {

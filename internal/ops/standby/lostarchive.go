@@ -21,12 +21,14 @@ func meansArchiveLost(err error) bool {
 
 // WithTakeOverAdvice adds advice on how to open a standby, if the error may mean that its archive is lost.
 func WithTakeOverAdvice(err error) error {
-	if !meansArchiveLost(err) {
+	if !meansArchiveLost(err) || errors.Is(err, errTakeOverAdvice) {
 		return err
 	}
-	return fmt.Errorf("%w. If both the primary and its archive are lost, flotilla take-over --accept-loss "+
-		"opens a standby with the keys that it has", err)
+	return fmt.Errorf("%w. If both the primary and its archive are lost, %w", err, errTakeOverAdvice)
 }
+
+// errTakeOverAdvice is an error so that it is added only once, although a take-over may run a follower.
+var errTakeOverAdvice = errors.New("flotilla take-over --accept-loss opens a standby with the keys that it has")
 
 // checkArchiveLost returns an error if the archive probably still exists, and the operator has made a mistake. A
 // take-over without the archive would then lose writes needlessly, and leave the old primary running.

@@ -89,13 +89,19 @@ the name that "flotilla status" shows.`,
 		Example: `  flotilla follow "s3://backups/flotilla?region=eu-1" --server standby-1:7000`,
 		Args:    cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
-			repo, err := f.location.open(c.Context(), args[0])
+			// The key is read only once, because its file may be a pipe.
+			location, err := f.location.locationOf(args[0])
+			if err != nil {
+				return err
+			}
+			repo, err := repository.Open(c.Context(), location.Name, location.Options)
 			if err != nil {
 				return standby.WithTakeOverAdvice(err)
 			}
 			defer repo.Close()
 			return f.withFollower(c, g, "" /* users */, func(follower *standby.Follower) error {
 				follower.Repository = repo
+				follower.Reopen = location.Open
 				err := follower.Run(c.Context())
 				if errors.Is(err, context.Canceled) && c.Context().Err() != nil {
 					return nil // The operator stopped the command.
