@@ -36,6 +36,8 @@ type Archiver struct {
 	lostShards lostShardsWatch
 	// rememberedAt is when the cluster was last told of the location.
 	rememberedAt time.Time
+	// checkedAt is when checkRecords last succeeded.
+	checkedAt time.Time
 	// storedBytes is the number of bytes that had been written to the location when the last record was saved.
 	storedBytes int64
 	// lastSaved is the name of that record, or "" before the first.
@@ -138,9 +140,14 @@ func (a *Archiver) afterSave(ctx context.Context, r *backup.Record) error {
 		cancel()
 	}
 	// Report after the first record, and whenever a group was added, was removed or had to be copied again.
-	if r.HasState() || len(r.Groups) != a.groupCount {
-		if err := a.printCoverage(ctx, r); err != nil {
+	hasChanged := r.HasState() || len(r.Groups) != a.groupCount
+	if hasChanged || time.Since(a.checkedAt) >= checkRecordsEvery {
+		records, err := a.checkRecords(ctx, r.ClusterID)
+		if err != nil {
 			return err
+		}
+		if hasChanged {
+			fmt.Fprintln(a.Out, archiveReport(records, r))
 		}
 	}
 	if names := r.BrokenKeys(); len(names) > 0 {
@@ -157,22 +164,25 @@ func (a *Archiver) afterSave(ctx context.Context, r *backup.Record) error {
 	return nil
 }
 
-// printCoverage says which times the archive has after saving r. It fails if r cannot be restored, so that the archive
-// starts again from a record that can.
-func (a *Archiver) printCoverage(ctx context.Context, r *backup.Record) error {
+// checkRecordsEvery is how often an archive reads all records. There may be thousands.
+const checkRecordsEvery = time.Hour
+
+// checkRecords returns the intact records of a cluster, and warns of damaged ones. It fails if the last one cannot be
+// restored, so that the archive starts again from a record that can.
+func (a *Archiver) checkRecords(ctx context.Context, cluster string) ([]*backup.Record, error) {
 	listing, err := backup.ListRecords(ctx, a.Repository)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	records := backup.RecordsOf(r.ClusterID, listing.Records)
+	records := backup.RecordsOf(cluster, listing.Records)
 	if len(backup.Restorable(records)) < len(records) {
-		return errors.New("its last records depend on one that is damaged or missing")
+		return nil, errors.New("its last records depend on one that is damaged or missing")
 	}
 	if len(listing.Damaged) > 0 {
 		fmt.Fprintln(a.Out, "The archive continues, but a record is damaged.", damageAdvice(a.Repository, listing))
 	}
-	fmt.Fprintln(a.Out, archiveReport(records, r))
-	return nil
+	a.checkedAt = time.Now()
+	return records, nil
 }
 
 // remindEvery is how often an archive tells the cluster of its location. Once is not enough, because the cluster may
