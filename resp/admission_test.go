@@ -571,6 +571,20 @@ func TestALargeReportWaitsForMemory(t *testing.T) {
 	})
 }
 
+func TestCompilingWaitsForMemory(t *testing.T) {
+	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
+		c := n.dial()
+		c.send(array("SCRIPT", "LOAD", strings.Repeat("a=a ", 250_000)))
+		c.expectReplies("-OOM")
+		other := admit.Claim{Gate: n.gate}
+		other.Grant(n.gate.Stats().Free)
+		c.send(array("EVAL", "return #{"+strings.Repeat("1,", 10_000)+"}", "0"))
+		n.expectWaiters(1)
+		other.Release()
+		c.expectReplies(":10000")
+	})
+}
+
 // TestBlockedClientsPauseAfterALargeAnswer checks that a wait queue whose last response was large waits for memory
 // before it serves its next client.
 func TestBlockedClientsPauseAfterALargeAnswer(t *testing.T) {

@@ -1,10 +1,12 @@
 package resp
 
 import (
+	"context"
 	"slices"
 	"strings"
 	"sync"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
@@ -25,7 +27,17 @@ const (
 // It also makes the server answer the questions of scripts that run on this node.
 func (s *Server) shareScripts() {
 	script.SetPort(s.scripts, s.answerQuestions)
-	s.pubsub.Handle(topicScriptLoad, func(source []byte) { s.scripts.Load(source) })
+	s.pubsub.Handle(topicScriptLoad, func(source []byte) {
+		// Other messages must not wait. If the memory is refused, this node fetches the script when a client needs it.
+		claim := admit.Claim{Gate: s.options.Admission}
+		defer claim.Release()
+		s.scripts.Load(source, func(bytes int) (fault string) {
+			if claim.Grant(bytes) < bytes {
+				return errMemoryUsedUp
+			}
+			return ""
+		})
+	})
 	s.pubsub.Handle(topicScriptFlush, func([]byte) { s.scripts.Flush() })
 	s.pubsub.HandleScripts(func(sha1 string) []byte {
 		if found := s.scripts.Find(sha1); found != nil {
@@ -35,8 +47,28 @@ func (s *Server) shareScripts() {
 	})
 }
 
-// findScript returns the script with a SHA1 in hex, nil if no node has it.
-func (s *Server) findScript(sha1 []byte) *script.Script {
+// compileScript calls Get or Load of the cache, and waits for the memory that it needs. That is a claim, because the
+// command may hold a reservation already.
+func (c *conn) compileScript(source []byte, get func([]byte, script.Reserve) (*script.Script, string)) (s *script.Script, fault string) {
+	claim := admit.Claim{Gate: c.server.options.Admission}
+	defer claim.Release()
+	return get(source, func(bytes int) (fault string) {
+		if claim.Grant(bytes) >= bytes {
+			return ""
+		}
+		ctx, cancel := context.WithTimeout(context.Background(), memoryWaitMax)
+		defer cancel()
+		if err := claim.Wait(ctx, c.owner.Tag(), bytes); err != nil {
+			return refusalText(err)
+		}
+		return ""
+	})
+}
+
+// findScript returns the script with a SHA1 in hex. It returns nil if no node has it, or if this one lacks the memory
+// to compile it. Clients then send the source.
+func (c *conn) findScript(sha1 []byte) *script.Script {
+	s := c.server
 	name := strings.ToLower(string(sha1))
 	if found := s.scripts.Find(name); found != nil || len(name) != script.SHA1Bytes {
 		return found
@@ -45,7 +77,7 @@ func (s *Server) findScript(sha1 []byte) *script.Script {
 	if source == nil || script.SHA1(source) != name {
 		return nil
 	}
-	found, _ := s.scripts.Get(source)
+	found, _ := c.compileScript(source, s.scripts.Get)
 	return found
 }
 
@@ -79,7 +111,7 @@ func runEval(j *job) {
 	args := slices.Clone(j.args)
 	var s *script.Script
 	if suffix, bySHA := strings.CutPrefix(j.cmd.Name, "evalsha"); bySHA {
-		s = j.c.server.findScript(j.arg(1))
+		s = j.c.findScript(j.arg(1))
 		if s == nil {
 			j.fail(script.ErrNoScript)
 			return
@@ -87,7 +119,7 @@ func runEval(j *job) {
 		args[0], args[1] = []byte("eval"+suffix), s.Source
 	} else {
 		var fault string
-		s, fault = j.c.server.scripts.Get(j.arg(1))
+		s, fault = j.c.compileScript(j.arg(1), j.c.server.scripts.Get)
 		if fault != "" {
 			j.fail(fault)
 			return
@@ -119,7 +151,7 @@ func runEval(j *job) {
 }
 
 func runScriptLoad(j *job) {
-	s, fault := j.c.server.scripts.Load(j.arg(2))
+	s, fault := j.c.compileScript(j.arg(2), j.c.server.scripts.Load)
 	if fault != "" {
 		j.fail(fault)
 		return
@@ -137,7 +169,7 @@ func runScriptExists(j *job) {
 		var lookups sync.WaitGroup
 		found := make([]bool, len(names))
 		for i, name := range names {
-			lookups.Go(func() { found[i] = j.c.server.findScript(name) != nil })
+			lookups.Go(func() { found[i] = j.c.findScript(name) != nil })
 		}
 		lookups.Wait()
 		for _, exists := range found {

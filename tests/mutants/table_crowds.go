@@ -100,10 +100,10 @@ func crowdMutants() []*mutant {
 			killers: by("./tests/virtual", "TestLocksAndBlockingCommandsNeedNoWatch"),
 		},
 		{
-			name:    "crowd-scripts-keep-capacity",
-			breaks:  "a cached script has no spare capacity",
-			changes: in("internal/redis/script/shrink.go", "append([]T(nil), s...)", "s"),
-			killers: by("./internal/redis/script", "TestTheCacheKeepsToItsSize"),
+			name:    "crowd-scripts-compile-without-memory",
+			breaks:  "compiling a script reserves its memory",
+			changes: in("internal/redis/script/cache.go", "if reserve != nil && len(source) <= sourceBytesMax {", "if false {"),
+			killers: by("./resp", "TestCompilingWaitsForMemory"),
 		},
 		{
 			name:    "crowd-etcd-response-buffers-too-large",

@@ -17,6 +17,18 @@ func scriptMutants() []*mutant {
 			killers: by(virtual, "TestAScriptCountsTheSubscribersOfAllNodes"),
 		},
 		{
+			name:    "lua-assigns-before-it-indexes",
+			breaks:  "an assignment evaluates the tables and keys of its targets first",
+			changes: in("internal/redis/script/compiler/statements.go", "f.detach(places[:i], places[i].index)", "f.detach(nil, places[i].index)"),
+			killers: by("./internal/redis/script", "TestRandomProgramsLikeRedis"),
+		},
+		{
+			name:    "lua-break-shares-upvalues",
+			breaks:  "a closure keeps its locals after a break",
+			changes: in("internal/redis/script/compiler/statements.go", "f.closeUpvalues(f.loop.firstLocal)", "f.closeUpvalues(len(f.locals))"),
+			killers: by("./internal/redis/script", "TestRandomProgramsLikeRedis"),
+		},
+		{
 			name:    "trial-goes-on-after-a-write",
 			breaks:  "a script that is tried as a read ends at its first write",
 			changes: in("internal/redis/script/redis.go", "if c.in.caller.IsTrial && countsAsWrite(command) {", "if false {"),

@@ -1,11 +1,12 @@
 package script
 
 import (
-	"math"
 	"strconv"
 	"strings"
 
 	lua "github.com/yuin/gopher-lua"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/script/compiler"
 )
 
 // openBase adds the functions of Lua's base library that Redis provides, and the coroutine library.
@@ -15,7 +16,7 @@ func (in *interpreter) openBase() {
 	}
 	in.globals.RawSetString("_G", in.globals)
 	in.globals.RawSetString("_VERSION", lua.LString("Lua 5.1"))
-	in.openCoroutine()
+	in.open("coroutine", coroutineLibrary)
 }
 
 var baseLibrary = library{
@@ -38,8 +39,18 @@ func baseAssert(c call) int {
 }
 
 func baseCollect(c call) int {
-	if c.GetTop() > 0 && c.text(1) == "count" {
+	option := "collect"
+	if c.Get(1) != lua.LNil {
+		option = c.text(1)
+	}
+	switch option {
+	case "count":
 		return baseGCInfo(c)
+	case "step":
+		return c.results(lua.LTrue)
+	case "collect", "stop", "restart", "setpause", "setstepmul":
+	default:
+		c.failArg(1, "invalid option '"+option+"'")
 	}
 	return c.resultInt(0)
 }
@@ -49,8 +60,8 @@ func baseGCInfo(c call) int { return c.resultInt(64) }
 
 func baseError(c call) int {
 	level := c.optionalInteger(2, 1)
-	if s, ok := c.Get(1).(lua.LString); ok && level > 0 {
-		c.failAt(level, string(s))
+	if isText(c.Get(1)) && level > 0 {
+		c.failAt(level, c.text(1))
 	}
 	c.Error(c.Get(1), 0)
 	return 0
@@ -134,12 +145,9 @@ func baseRawGet(c call) int {
 func baseRawSet(c call) int {
 	t := c.writableTable(1)
 	key := c.anyArg(2)
-	n, ok := key.(lua.LNumber)
-	isNaN := ok && math.IsNaN(float64(n))
-	if key == lua.LNil || isNaN {
-		c.fail("table index is nil or NaN")
-	}
-	c.put(t, key, c.anyArg(3))
+	value := c.anyArg(3)
+	c.operators().checkAssignment(t, key)
+	c.put(t, key, value)
 	return c.results(t)
 }
 
@@ -165,10 +173,7 @@ func baseType(c call) int {
 func baseToString(c call) int {
 	v := c.anyArg(1)
 	if f := c.GetMetaField(v, "__tostring"); f != lua.LNil {
-		c.Push(f)
-		c.Push(v)
-		c.Call(1, 1)
-		return 1
+		return c.results(c.operators().callMetamethod(f, v))
 	}
 	return c.resultString(textOf(v))
 }
@@ -176,7 +181,7 @@ func baseToString(c call) int {
 func baseToNumber(c call) int {
 	base := c.optionalInteger(2, 10)
 	if base == 10 {
-		if n, ok := toNumber(c.anyArg(1)); ok {
+		if n, ok := c.in.toNumber(c.anyArg(1)); ok {
 			return c.results(n)
 		}
 		return c.results(lua.LNil)
@@ -215,18 +220,20 @@ func baseUnpack(c call) int {
 	return n
 }
 
-// basePCall implements Redis's version of pcall, which unwraps an error table to its message.
+// basePCall implements Redis's version of pcall, which unwraps an error table to its message. If the field err is no
+// message, Redis returns it after the table.
 func basePCall(c call) int {
 	c.anyArg(1)
-	if fault := c.callFault(c.Get(1)); fault != "" {
-		return c.failedResults(lua.LString(fault))
-	}
 	if err := c.protect(c.GetTop()-1, nil); err != nil {
 		e := errorValue(err)
-		if t, ok := e.(*lua.LTable); ok && isText(t.RawGetString("err")) {
-			e = t.RawGetString("err")
+		if e.Type() != lua.LTTable {
+			return c.failedResults(e)
 		}
-		return c.failedResults(e)
+		message := c.operators().index(e, unnamed, lua.LString("err"))
+		if isText(message) {
+			return c.failedResults(message)
+		}
+		return c.failedResults(e) + c.results(message)
 	}
 	c.Insert(lua.LTrue, 1)
 	return c.GetTop()
@@ -236,20 +243,7 @@ func baseXPCall(c call) int {
 	c.anyArg(2)
 	handler := c.Get(2)
 	c.SetTop(1)
-	if fault := c.callFault(c.Get(1)); fault != "" {
-		return c.failedResults(lua.LString(fault))
-	}
-	err := c.protect(0, func(e lua.LValue) lua.LValue {
-		if c.in.stopReason != "" {
-			return e
-		}
-		c.Push(handler)
-		c.Push(e)
-		c.Call(1, 1)
-		e = c.Get(-1)
-		c.Pop(1)
-		return e
-	})
+	err := c.protect(0, func(e lua.LValue) lua.LValue { return c.handleError(handler, e) })
 	if err != nil {
 		return c.failedResults(errorValue(err))
 	}
@@ -257,23 +251,36 @@ func baseXPCall(c call) int {
 	return c.GetTop()
 }
 
-// protect calls a function and catches its errors, like the package-level function of the same name. It also limits how
-// deeply such calls are nested.
+// handleError returns what the handler of xpcall makes of an error. As in Lua, it also gets its own errors.
+func (c call) handleError(handler, e lua.LValue) lua.LValue {
+	defer func(depth int) { c.in.pcallDepth = depth }(c.in.pcallDepth)
+	for ; c.in.stopReason == "" && c.in.pcallDepth < protectedMax && handler.Type() == lua.LTFunction; c.in.pcallDepth++ {
+		c.results(handler, e)
+		err := protect(c.LState, 1, 1, nil /* onError */)
+		if err == nil {
+			return c.Get(-1)
+		}
+		e = errorValue(err)
+	}
+	return lua.LString("error in error handling")
+}
+
+// protect calls the first argument, and catches its errors, like the package-level function of the same name. It also
+// limits how deeply such calls are nested.
 func (c call) protect(nargs int, onError func(lua.LValue) lua.LValue) error {
-	if c.in.pcallDepth == protectedMax {
+	if c.in.pcallDepth >= protectedMax {
 		c.Error(lua.LString("C stack overflow"), 0)
 	}
 	c.in.pcallDepth++
 	defer func() { c.in.pcallDepth-- }()
-	return protect(c.LState, nargs, lua.MultRet, onError)
-}
-
-// callFault returns Lua's error if v cannot be called, and otherwise "".
-func (c call) callFault(v lua.LValue) (fault string) {
-	if v.Type() == lua.LTFunction || c.GetMetaField(v, "__call") != lua.LNil {
-		return ""
+	if f := c.Get(1); !c.operators().isCallable(f) {
+		// The error must arise inside the protected call.
+		c.Replace(1, c.in.function("?", func(c call) int {
+			c.operators().checkCallable(f, unnamed)
+			return 0
+		}))
 	}
-	return "attempt to call a " + v.Type().String() + " value"
+	return protect(c.LState, nargs, lua.MultRet, onError)
 }
 
 // failedResults returns the results of a failed pcall: false and the error. If a limit has stopped the script, it
@@ -331,8 +338,8 @@ func (c call) load(source, name string) int {
 	if len(source) > chunkBytesMax {
 		c.in.stop(c.LState, "a chunk is longer than 64 KiB")
 	}
-	c.chargeBytes(64 * len(source))
-	c.chargeSteps(100 * len(source))
+	c.chargeBytes(compiler.WorkBytes(source))
+	c.chargeSteps(4 * len(source))
 	proto, _, fault := compile(source, chunkName(name))
 	if fault != "" {
 		return c.results(lua.LNil, lua.LString(fault))

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/script/compiler"
 )
 
 // CacheMemoryDivisor is the number by which a node's memory is divided to get the size of its Cache.
@@ -18,9 +20,6 @@ const CacheBytes = 64 << 20
 type Cache struct {
 	// port is nil until SetPort has been called.
 	port atomic.Pointer[Port]
-
-	// compileMu serializes the compilation of long sources, which takes a hundred times their size in memory.
-	compileMu sync.Mutex
 
 	// mu guards the fields below.
 	mu      sync.Mutex
@@ -56,17 +55,25 @@ func CacheSize(c *Cache) (scripts, bytes int) {
 	return len(c.scripts), c.bytes
 }
 
-// Get returns the script for a source, compiling it if it is not cached. If it does not compile, fault is the text of
-// the error reply.
-func (c *Cache) Get(source []byte) (s *Script, fault string) { return c.get(source, &c.evalList) }
+// Reserve gets the memory for compiling a script, or returns the text of an error reply. The memory is free again when
+// the call that has asked for it returns. A nil Reserve always succeeds.
+type Reserve func(bytes int) (fault string)
+
+// Get returns the script for a source, compiling it if it is not cached. If that fails, fault is the text of the error
+// reply.
+func (c *Cache) Get(source []byte, reserve Reserve) (s *Script, fault string) {
+	return c.get(source, reserve, &c.evalList)
+}
 
 // Load is like Get, for SCRIPT LOAD. It makes the script less likely to be evicted.
-func (c *Cache) Load(source []byte) (s *Script, fault string) { return c.get(source, &c.loadList) }
+func (c *Cache) Load(source []byte, reserve Reserve) (s *Script, fault string) {
+	return c.get(source, reserve, &c.loadList)
+}
 
-func (c *Cache) get(source []byte, lru *list.List) (s *Script, fault string) {
+func (c *Cache) get(source []byte, reserve Reserve, lru *list.List) (s *Script, fault string) {
 	s = c.Find(SHA1(source))
 	if s == nil {
-		s, fault = c.compile(source)
+		s, fault = compileWithin(string(source[:min(len(source), sourceBytesMax+1)]), reserve)
 	}
 	if fault == "" {
 		c.add(s, lru)
@@ -74,15 +81,13 @@ func (c *Cache) get(source []byte, lru *list.List) (s *Script, fault string) {
 	return s, fault
 }
 
-// Sources of at least longSourceBytes are compiled one at a time.
-const longSourceBytes = 64 << 10
-
-func (c *Cache) compile(source []byte) (s *Script, fault string) {
-	if len(source) >= longSourceBytes {
-		c.compileMu.Lock()
-		defer c.compileMu.Unlock()
+func compileWithin(source string, reserve Reserve) (s *Script, fault string) {
+	if reserve != nil && len(source) <= sourceBytesMax {
+		if fault := reserve(compiler.WorkBytes(source)); fault != "" {
+			return nil, fault
+		}
 	}
-	return Compile(string(source[:min(len(source), sourceBytesMax+1)]))
+	return Compile(source)
 }
 
 // Find returns the script with the given hexadecimal SHA1, or nil if it is not cached.

@@ -3,9 +3,10 @@ package script
 import (
 	"math"
 	"strconv"
-	"strings"
 
 	lua "github.com/yuin/gopher-lua"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/script/compiler"
 )
 
 // call is a call of a library function. Arguments count from 1.
@@ -18,14 +19,14 @@ type call struct {
 // fail raises an error. If the caller is Lua code, the message begins with its source name and line.
 func (c call) fail(text string) { c.failAt(1, text) }
 
-// failAt is like fail, but level selects the location as in Lua's error function: 1 is the caller of this library
-// function, 2 is that function's caller, and so on.
+// failAt is like fail, but level selects the location as in Lua's error function: 0 is the running function, 1 is its
+// caller, and so on. A function that has ended in a tail call counts, but has no location.
 func (c call) failAt(level int, text string) {
 	f := frameOf(c.LState)
-	for ; f != nil && level > 0; level-- {
-		f = f.Parent
+	for ; f != nil && level > 0; f = f.Parent {
+		level -= 1 + f.TailCall
 	}
-	if f != nil && !f.Fn.IsG {
+	if f != nil && level == 0 && !f.Fn.IsG {
 		text = locationOf(f) + ": " + text
 	}
 	c.Error(lua.LString(text), 0)
@@ -65,7 +66,7 @@ func (c call) text(i int) string {
 
 // number returns a number argument. Numeric strings are converted.
 func (c call) number(i int) float64 {
-	n, ok := toNumber(c.Get(i))
+	n, ok := c.in.toNumber(c.Get(i))
 	if !ok {
 		c.failType(i, "number")
 	}
@@ -117,10 +118,12 @@ func (c call) writableTable(i int) *lua.LTable {
 
 // put sets an entry of a table, and charges for it. The key must not be nil or NaN.
 func (c call) put(t *lua.LTable, key, value lua.LValue) {
-	c.in.chargeEntry(t, key)
+	c.in.put(t, key, value)
 	c.chargeSteps(1)
-	t.RawSet(key, value)
 }
+
+// operators returns the hook that applies Lua's operators on the stack of this call.
+func (c call) operators() *hook { return c.Context().(*hook) }
 
 // results pushes the function's return values, and returns their number.
 func (c call) results(values ...lua.LValue) int {
@@ -157,12 +160,13 @@ func toInt(n float64) int {
 }
 
 // toNumber converts a number or a numeric string.
-func toNumber(v lua.LValue) (lua.LNumber, bool) {
+func (in *interpreter) toNumber(v lua.LValue) (lua.LNumber, bool) {
 	switch v := v.(type) {
 	case lua.LNumber:
 		return v, true
 	case lua.LString:
-		n, ok := parseNumber(string(v))
+		in.stepsToCheck -= len(v) / 16
+		n, ok := compiler.ParseNumber(string(v))
 		return lua.LNumber(n), ok
 	}
 	return 0, false
@@ -170,32 +174,13 @@ func toNumber(v lua.LValue) (lua.LNumber, bool) {
 
 const whitespace = " \t\n\v\f\r"
 
-// parseNumber parses like C's strtod: decimal or hexadecimal, with spaces around it.
-func parseNumber(s string) (float64, bool) {
-	s = strings.Trim(s, whitespace)
-	if s == "" || len(s) > 400 || strings.Contains(s, "_") {
-		return 0, false
-	}
-	digits := strings.TrimLeft(s, "+-")
-	if len(s)-len(digits) > 1 {
-		return 0, false
-	}
-	if len(digits) > 1 && digits[0] == '0' && digits[1]|0x20 == 'x' && !strings.ContainsAny(digits, "pP") {
-		// Go requires an exponent in hexadecimal floats.
-		s += "p0"
-	}
-	n, err := strconv.ParseFloat(s, 64)
-	if err != nil && !math.IsInf(n, 0) {
-		return 0, false
-	}
-	return n, true
-}
-
 func isText(v lua.LValue) bool { return lua.LVCanConvToString(v) }
 
 // textOf returns what Lua's tostring returns for a value that has no __tostring metamethod.
 func textOf(v lua.LValue) string {
 	switch v := v.(type) {
+	case lua.LString:
+		return string(v)
 	case lua.LNumber:
 		return formatNumber(float64(v))
 	case *lua.LUserData:

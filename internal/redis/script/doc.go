@@ -3,8 +3,8 @@
 //	s, fault := script.Compile(source)         // once
 //	r, undo := s.Run(env, keys, args, options) // often, and concurrently
 //
-// Scripts run on the gopher-lua interpreter. This package implements the Lua libraries of Redis 7.0, with the same
-// behavior but with resource limits. A script reads and changes keys through package commands. The node's
+// Package compiler compiles scripts for the interpreter of gopher-lua. This package implements Lua's operators, coroutines
+// and the libraries of Redis 7.0, with the same behavior but with resource limits. A script reads and changes keys through package commands. The node's
 // Redis port answers its commands about the server; see questions.go. A script that may write is first tried as a read; see
 // trials.go. The source shows whether a script can use undeclared keys; see undeclared.go.
 //
@@ -23,7 +23,7 @@
 //
 //   - stops scripts that run for too long or hold too much memory. Run then tells its caller to drop their changes;
 //   - raises errors with Lua's wording before the interpreter can raise its own;
-//   - corrects the interpreter's deviations from Lua 5.1, such as the conversion of numbers to strings.
+//   - runs the operators in place of the interpreter (operators.go).
 //
 // To do this, it reads the interpreter's private state. Only peek.go knows the layout of that state, and it verifies
 // the layout at startup.
@@ -34,10 +34,12 @@
 //
 //   - pairs and next visit keys in the order in which they were added, and so does cjson.encode.
 //   - If a table has nils between its elements, its length may differ. Lua allows any index that is followed by a nil.
-//   - goto is a keyword, as in later versions of Lua. string.dump is an error.
-//   - Errors in an expression of several lines may name its first line. Some syntax errors are worded differently.
+//   - string.dump is an error. Nothing is collected before a script ends, so weak tables keep their entries.
+//   - An error in an expression of several lines may name another of its lines.
+//   - The last digit of a trigonometric function may differ, as it does between C libraries.
 //   - Settings of cjson last until the script ends, not until the server restarts.
 //   - A script may use 64 MiB of memory, run for 30 seconds, and have 16 MiB in one string. Both size limits grow with
 //     the largest value that the script is given.
-//   - A script's source may be at most 1 MiB long, and the depth of its syntax tree is limited.
+//   - A script's source may be at most 1 MiB long. A chain of operators, indexes or "elseif" may have 4,000 links, and calls
+//     may nest as deeply.
 package script

@@ -24,15 +24,15 @@ type interpreter struct {
 
 	// The remaining fields are reset for each script.
 	limits
-	// threads holds the hooks of the main thread and of all coroutines that the script has created.
-	threads []*hook
-	env     *commands.Env
-	options Options
-	caller  Caller
-	random  random48
-	resp3   bool
-	json    jsonOptions
-	// reusable is true if the last script succeeded and created no coroutines. Only then may another script run here.
+	// coroutines has those of the script that have not ended, by their stacks.
+	coroutines map[*lua.LState]*coroutine
+	env        *commands.Env
+	options    Options
+	caller     Caller
+	random     random48
+	resp3      bool
+	json       jsonOptions
+	// reusable is true if the last script succeeded. Only then may another script run here.
 	reusable bool
 }
 
@@ -59,6 +59,7 @@ func newInterpreter() *interpreter {
 	in.lockedMeta = l.NewTable()
 	in.globalMeta = l.NewTable()
 	in.ipairsIterator = in.function("?", ipairsNext)
+	in.coroutines = make(map[*lua.LState]*coroutine)
 	in.installHook(l)
 
 	in.openBase()
@@ -103,9 +104,7 @@ func (in *interpreter) isLocked(t *lua.LTable) bool {
 
 // installHook makes a coroutine call a hook before each instruction.
 func (in *interpreter) installHook(l *lua.LState) {
-	w := &hook{Context: context.Background(), in: in, state: l}
-	in.threads = append(in.threads, w)
-	l.SetContext(w)
+	l.SetContext(&hook{Context: context.Background(), in: in, state: l})
 }
 
 func (in *interpreter) run(s *Script, env *commands.Env, keys, args [][]byte, o Options) reply.Reply {
@@ -117,7 +116,7 @@ func (in *interpreter) run(s *Script, env *commands.Env, keys, args [][]byte, o 
 	in.reusable = false
 	in.json = defaultJSON
 	in.random.seed(env.Random.Uint32())
-	in.threads = in.threads[:1]
+	defer in.endCoroutines()
 	in.globals.RawSetString("KEYS", in.strings(keys))
 	in.globals.RawSetString("ARGV", in.strings(args))
 
@@ -146,7 +145,7 @@ func (in *interpreter) run(s *Script, env *commands.Env, keys, args [][]byte, o 
 	case fault != "":
 		return reply.Error("ERR " + fault)
 	}
-	in.reusable = len(in.threads) == 1
+	in.reusable = true
 	return r
 }
 

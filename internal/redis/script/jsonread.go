@@ -6,6 +6,8 @@ import (
 	"unicode/utf8"
 
 	lua "github.com/yuin/gopher-lua"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/script/compiler"
 )
 
 // jsonReader decodes JSON. Its error messages and token names match those of cjson.
@@ -129,7 +131,7 @@ func (r *jsonReader) number(rest string) {
 	}
 	// Find the longest prefix that is a number.
 	for end := numberEnd(rest); end > 0; end-- {
-		if n, ok := parseNumber(rest[:end]); ok {
+		if n, ok := compiler.ParseNumber(rest[:end]); ok {
 			r.setToken(jsonNumber, end, lua.LNumber(n))
 			return
 		}

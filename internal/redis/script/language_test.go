@@ -1,6 +1,9 @@
 package script
 
-import "testing"
+import (
+	"strings"
+	"testing"
+)
 
 func TestErrorsLikeRedis(t *testing.T) {
 	likeRedis(t, lines(`
@@ -162,6 +165,42 @@ func TestLanguageLikeRedis(t *testing.T) {
 		return {#"é", ("é"):upper()}
 		return {unpack({1,nil,3})}
 		return select('#', unpack({1,nil,3}))`)...)
+}
+
+func TestWhatGopherLuaGetsWrong(t *testing.T) {
+	likeRedis(t, lines(`
+		local a, b = 1, 2; a, b = b, a; return {a, b}
+		local ok = true; ok = redis.call('get', 'missing') and true; return tostring(ok)
+		return {`+strings.Repeat("1, ", 50)+`unpack(ARGV)}
+		return 1e18 % 7
+		local a, b = 1e18, 7 return {a % b, tostring(5 % math.huge)}
+		local f = 1 do local f = function() return f end return f() end
+		local t, i = {}, 1 t[i], i = 5, 2 return t
+		return tostring(tonumber('-10', 36))
+		local goto = 5 return goto
+		return #setmetatable({1}, {__len = function() return 9 end})
+		return type(setmetatable({}, {__concat = function(a, b) return b end}) .. 1)
+		setmetatable({}, {__newindex = string}).x = 1
+		local t = {} t['100%s']()
+		local t = {} return (t.a or t.b).c
+		return {pcall(error, 5)}
+		return {xpcall(5, function(e) return 'handled ' .. e end)}
+		return {xpcall(error, error)}
+		return {xpcall(error, 5)}
+		return {xpcall(function() error(1, 0) end, function(e) if e < 3 then error(e + 1, 0) end return e end)}
+		return {pcall(rawset, {}, nil, 1)}
+		return (function(...) return {arg.n, arg[2]} end)(5, 6)
+		local co = coroutine.wrap(function() local a, b = coroutine.yield() return tostring(b) end) co() return co(1)
+		local co = coroutine.create(function() return coroutine.yield(1) end) coroutine.resume(co) return {coroutine.resume(co, 2, 3)}
+		local co = coroutine.wrap(function() error('x') end) pcall(co) return {pcall(co)}
+		local co co = coroutine.create(function() return coroutine.resume(co) end) return {coroutine.resume(co)}
+		local a a = coroutine.create(function() return coroutine.wrap(function() return coroutine.status(a) end)() end) return {coroutine.resume(a)}
+		return {coroutine.resume(coroutine.create(function() for _ in coroutine.yield do end end))}
+		return coroutine.create(type)
+		local n = 0 for i = 1, 10000 do n = n + coroutine.wrap(function() return i end)() end return n
+		return tonumber(('0'):rep(500) .. '7')
+		local t = {} for i = 0, 22 do t[i + 1] = math.floor(math.log10(10 ^ i)) end return t
+		local x = 1.05 return string.format('%.17g %.17g %.17g %.17g', x ^ 30, math.pow(x, -7.5), 10 ^ 50, 27 ^ (1 / 3))`)...)
 }
 
 func TestResultsLikeRedis(t *testing.T) {

@@ -2,6 +2,7 @@ package script
 
 import (
 	"cmp"
+	"slices"
 	"time"
 	"unsafe"
 
@@ -101,6 +102,37 @@ func (in *interpreter) chargeBytes(l *lua.LState, bytes int) {
 	in.chargeSteps(l, bytes/64)
 }
 
+// chargeRead charges steps for an operation that may read all of a long string.
+func (in *interpreter) chargeRead(v lua.LValue) {
+	if s, ok := v.(lua.LString); ok {
+		in.stepsToCheck -= len(s) / 256
+	}
+}
+
+// put sets an entry of a table, and charges its memory. It ends the script if the array part would be too long.
+func (in *interpreter) put(t *lua.LTable, key, value lua.LValue) {
+	n, isNumber := key.(lua.LNumber)
+	array := field[[]lua.LValue](t, tableArrayOffset)
+	switch gap := int(n) - 1 - len(*array); {
+	case !isNumber || n < 1 || n > arrayMax || n != lua.LNumber(int(n)):
+		in.countGrowth(entryBytes)
+	case gap < 0:
+	case value == lua.LNil && n < arrayMax:
+		// The entry does not exist, and gopher-lua would pad the array up to it.
+		return
+	case n == arrayMax:
+		// This index is stored in the hash part. If the array part is full, the table's length would then be wrong.
+		if gap == 0 {
+			in.stopReason = cmp.Or(in.stopReason, "a table would have too many elements")
+		}
+	default:
+		in.countGrowth(40 * (gap + 1))
+		in.stepsToCheck -= gap / 16
+		*array = slices.Grow(*array, gap+1)
+	}
+	t.RawSet(key, value)
+}
+
 func (in *interpreter) countGrowth(bytes int) {
 	in.grownBytes += bytes
 	if in.grownBytes > growthMax {
@@ -164,12 +196,10 @@ func (in *interpreter) countCall() {
 // measure finds out how much memory the script holds, and ends it if that is too much.
 func (in *interpreter) measure() {
 	m := measurement{seen: make(map[unsafe.Pointer]struct{})}
-	for _, w := range in.threads {
-		r := registersOf(w.state)
-		m.bytes += 16*cap(r.array) + threadBytes
-		for _, v := range r.array[:r.top] {
-			m.add(v)
-		}
+	m.addStack(in.state)
+	for l := range in.coroutines {
+		m.add(l)
+		m.addStack(l)
 	}
 	m.add(in.globals)
 	m.run()
@@ -180,9 +210,6 @@ func (in *interpreter) measure() {
 		in.stopReason = "not enough memory"
 	}
 }
-
-// threadBytes estimates the memory of a coroutine, excluding its registers.
-const threadBytes = 2 << 10
 
 // measurement sums the memory that is reachable from a set of values, counting shared objects once.
 type measurement struct {
@@ -195,6 +222,14 @@ func (m *measurement) markSeen(p unsafe.Pointer) bool {
 	before := len(m.seen)
 	m.seen[p] = struct{}{}
 	return len(m.seen) > before
+}
+
+func (m *measurement) addStack(l *lua.LState) {
+	r := registersOf(l)
+	m.bytes += 16 * cap(r.array)
+	for _, v := range r.array[:r.top] {
+		m.add(v)
+	}
 }
 
 func (m *measurement) add(v lua.LValue) {
@@ -213,6 +248,11 @@ func (m *measurement) add(v lua.LValue) {
 		}
 	case *lua.LUserData:
 		m.bytes += 64
+	case *lua.LState:
+		// The stack of a coroutine stays allocated after its end.
+		if m.markSeen(unsafe.Pointer(v)) {
+			m.bytes += coroutineBytes
+		}
 	}
 }
 

@@ -82,7 +82,7 @@ var runawayScripts = lines(`
 	return loadstring('return ' .. ('{'):rep(3e4) .. ('}'):rep(3e4))()
 	return loadstring('return ' .. ('- '):rep(3e4) .. '1')()
 	return loadstring('return ' .. ('not '):rep(1e4) .. '1')()
-	return loadstring('return 1' .. ('+1'):rep(3e4))()
+	return loadstring('return 1' .. ('+x'):rep(3e4))()
 	return loadstring('return 1' .. ('..x'):rep(2e4))()
 	return loadstring(('if x then '):rep(4e3) .. ('end '):rep(4e3))()
 	return loadstring(('do '):rep(9e3) .. ('end '):rep(9e3))()

@@ -4,6 +4,8 @@ import (
 	"math"
 
 	lua "github.com/yuin/gopher-lua"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/script/libm"
 )
 
 func (in *interpreter) openMath() {
@@ -15,10 +17,10 @@ func (in *interpreter) openMath() {
 var mathLibrary = library{
 	"abs": math1(math.Abs), "acos": math1(math.Acos), "asin": math1(math.Asin), "atan": math1(math.Atan),
 	"atan2": math2(math.Atan2), "ceil": math1(math.Ceil), "cos": math1(math.Cos), "cosh": math1(math.Cosh),
-	"deg": math1(func(n float64) float64 { return n / (math.Pi / 180) }), "exp": math1(math.Exp), "floor": math1(math.Floor),
-	"fmod": math2(math.Mod), "frexp": mathFrexp, "ldexp": mathLdexp, "log": math1(math.Log), "log10": math1(math.Log10),
+	"deg": math1(func(n float64) float64 { return n / (math.Pi / 180) }), "exp": math1(libm.Exp), "floor": math1(math.Floor),
+	"fmod": math2(math.Mod), "frexp": mathFrexp, "ldexp": mathLdexp, "log": math1(libm.Log), "log10": math1(libm.Log10),
 	"max": mathExtreme(func(a, b float64) bool { return a > b }), "min": mathExtreme(func(a, b float64) bool { return a < b }),
-	"mod": math2(math.Mod), "modf": mathModf, "pow": math2(math.Pow),
+	"mod": math2(math.Mod), "modf": mathModf, "pow": math2(libm.Pow),
 	"rad":    math1(func(n float64) float64 { return n * (math.Pi / 180) }),
 	"random": mathRandom, "randomseed": mathRandomSeed, "sin": math1(math.Sin), "sinh": math1(math.Sinh),
 	"sqrt": math1(math.Sqrt), "tan": math1(math.Tan), "tanh": math1(math.Tanh),
@@ -34,23 +36,6 @@ func math2(f func(a, b float64) float64) function {
 	return func(c call) int {
 		return c.results(lua.LNumber(f(c.number(1), c.number(2))))
 	}
-}
-
-// calculate applies the arithmetic opcode op to a and b.
-func calculate(op int, a, b float64) float64 {
-	switch op {
-	case lua.OP_ADD:
-		return a + b
-	case lua.OP_SUB:
-		return a - b
-	case lua.OP_MUL:
-		return a * b
-	case lua.OP_DIV:
-		return a / b
-	case lua.OP_MOD:
-		return a - math.Floor(a/b)*b
-	}
-	return math.Pow(a, b)
 }
 
 func mathExtreme(isBetter func(a, b float64) bool) function {

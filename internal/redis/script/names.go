@@ -1,20 +1,24 @@
 package script
 
-import lua "github.com/yuin/gopher-lua"
+import (
+	lua "github.com/yuin/gopher-lua"
 
-// failWrongType records Lua's error for an operand of the wrong type.
-func (w *hook) failWrongType(f *frame, operation string, operand int, v lua.LValue) {
-	name := ""
-	if operand&constantBit == 0 {
-		if kind, variable := nameOf(f, operand, f.Pc-1); kind != "" {
-			name = kind + " '" + variable + "' "
+	"github.com/flotilla-kv/flotilla/internal/redis/script/compiler"
+)
+
+// unnamed stands for the operand of a value that is in no register. Like a constant, it has no name.
+const unnamed = compiler.ConstantBit
+
+// failWrongType raises Lua's error for an operand of the wrong type.
+func (w *hook) failWrongType(operation string, operand int, v lua.LValue) {
+	value := "a " + v.Type().String() + " value"
+	if operand&compiler.ConstantBit == 0 {
+		f := frameOf(w.state)
+		if kind, name := nameOf(f, operand, f.Pc-1); kind != "" {
+			value = kind + " '" + name + "' (" + value + ")"
 		}
 	}
-	value := "a " + v.Type().String() + " value"
-	if name != "" {
-		value = "(" + value + ")"
-	}
-	w.fault = "attempt to " + operation + " " + name + value
+	w.fail("attempt to " + operation + " " + value)
 }
 
 // nameOf returns the source-level name of the value that a register holds before instruction pc. kind is "local",
@@ -26,30 +30,25 @@ func nameOf(f *frame, register, pc int) (kind, name string) {
 	}
 	// Search backwards for the instruction that set the register.
 	for pc--; pc >= 0; pc-- {
-		code := p.Code[pc]
-		a := operandA(code)
-		if opcode(code) == lua.OP_SELF && (a == register || a+1 == register) {
-			return "method", keyName(p, operandC(code))
-		}
-		if a != register {
+		code := compiler.Instruction(p.Code[pc])
+		if code.A() != register {
 			continue
 		}
-		switch opcode(code) {
+		switch code.Opcode() {
+		case lua.OP_SELF:
+			return "method", keyName(p, code.C())
 		case lua.OP_GETGLOBAL:
-			return "global", constantName(p, int(code&0x3ffff))
-		case lua.OP_GETTABLE, lua.OP_GETTABLEKS:
-			return "field", keyName(p, operandC(code))
+			return "global", constantName(p, code.Bx())
+		case lua.OP_GETTABLE:
+			return "field", keyName(p, code.C())
 		case lua.OP_GETUPVAL:
-			if b := operandB(code); b < len(p.DbgUpvalues) {
-				return "upvalue", p.DbgUpvalues[b]
+			return "upvalue", p.DbgUpvalues[code.B()]
+		case lua.OP_MOVE:
+			if code.B() < register {
+				return nameOf(f, code.B(), pc)
 			}
-		case lua.OP_MOVE, lua.OP_MOVEN:
-			if b := operandB(code); b < a {
-				return nameOf(f, b, pc)
-			}
-		case lua.OP_EQ, lua.OP_LT, lua.OP_LE, lua.OP_JMP, lua.OP_TEST, lua.OP_SETTABLE, lua.OP_SETTABLEKS, lua.OP_SETGLOBAL,
-			lua.OP_SETUPVAL, lua.OP_RETURN, lua.OP_SETLIST, lua.OP_CLOSE, lua.OP_NOP:
-			// These instructions do not write to register A.
+		case lua.OP_EQ, lua.OP_LT, lua.OP_LE, lua.OP_JMP, lua.OP_NOP:
+			// The operand A of these instructions is no register.
 			continue
 		}
 		return "", ""
@@ -60,7 +59,7 @@ func nameOf(f *frame, register, pc int) (kind, name string) {
 // localName returns the name of the local variable that a register holds at instruction pc, or "".
 func localName(p *lua.FunctionProto, register, pc int) string {
 	for _, v := range p.DbgLocals {
-		if v.StartPc <= pc && pc <= v.EndPc {
+		if v.StartPc <= pc && pc < v.EndPc {
 			if register == 0 {
 				return v.Name
 			}
@@ -71,10 +70,10 @@ func localName(p *lua.FunctionProto, register, pc int) string {
 }
 
 func keyName(p *lua.FunctionProto, operand int) string {
-	if operand&constantBit == 0 {
+	if operand&compiler.ConstantBit == 0 {
 		return "?"
 	}
-	return constantName(p, operand&^constantBit)
+	return constantName(p, operand&^compiler.ConstantBit)
 }
 
 func constantName(p *lua.FunctionProto, i int) string {
@@ -93,10 +92,9 @@ func calledAs(l *lua.LState) (kind, name string) {
 		return "", "?"
 	}
 	caller := f.Parent
-	code := caller.Fn.Proto.Code[caller.Pc-1]
-	switch opcode(code) {
+	switch code := caller.instruction(); code.Opcode() {
 	case lua.OP_CALL, lua.OP_TAILCALL, lua.OP_TFORLOOP:
-		kind, name = nameOf(caller, operandA(code), caller.Pc-1)
+		kind, name = nameOf(caller, code.A(), caller.Pc-1)
 		if kind != "" {
 			return kind, name
 		}

@@ -22,6 +22,8 @@ type frame struct {
 	ReturnBase, NArgs int
 	// NRet is the number of results that the caller expects.
 	NRet int
+	// TailCall counts the calls that tail calls have replaced in this frame.
+	TailCall int
 }
 
 // registers mirrors the leading fields of gopher-lua's registry, which holds the registers of all frames.

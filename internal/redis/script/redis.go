@@ -190,7 +190,7 @@ func redisLog(c call) int {
 	if c.GetTop() < 2 {
 		c.failRedis("redis.log() requires two arguments or more.")
 	}
-	level, ok := toNumber(c.Get(1))
+	level, ok := c.in.toNumber(c.Get(1))
 	if !ok {
 		c.failRedis("First argument must be a number (log level).")
 	}
@@ -222,7 +222,7 @@ func redisSetResp(c call) int {
 	if c.GetTop() != 1 {
 		c.failRedis("redis.setresp() requires one argument.")
 	}
-	version, _ := toNumber(c.Get(1))
+	version, _ := c.in.toNumber(c.Get(1))
 	if int(version) != 2 && int(version) != 3 {
 		c.failRedis("RESP version must be 2 or 3.")
 	}
@@ -234,7 +234,7 @@ func redisSetRepl(c call) int {
 	if c.GetTop() != 1 {
 		c.failRedis("redis.set_repl() requires two arguments.")
 	}
-	if n, _ := toNumber(c.Get(1)); toInt(float64(n))&^3 != 0 {
+	if n, _ := c.in.toNumber(c.Get(1)); toInt(float64(n))&^3 != 0 {
 		c.failRedis("Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.")
 	}
 	return 0

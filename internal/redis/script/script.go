@@ -3,30 +3,22 @@ package script
 import (
 	"crypto/sha1"
 	"encoding/hex"
-	"errors"
-	"reflect"
-	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	lua "github.com/yuin/gopher-lua"
 	"github.com/yuin/gopher-lua/ast"
-	"github.com/yuin/gopher-lua/parse"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/redis/script/compiler"
 )
 
 // ErrNoScript is the error of EVALSHA if the script was not loaded.
 const ErrNoScript = "NOSCRIPT No matching script. Please use EVAL."
 
-const (
-	sourceBytesMax = 1 << 20
-	// nestingMax limits the depth of the syntax tree, because the compiler is recursive.
-	nestingMax = 3000
-)
+const sourceBytesMax = 1 << 20
 
 // Script is a compiled script. It may be run concurrently.
 type Script struct {
@@ -83,7 +75,7 @@ func Compile(source string) (s *Script, fault string) {
 	s = &Script{SHA: SHA1(text), Source: text, code: proto, header: h, declaresKeys: declaresKeys(chunk)}
 	s.trials.isUseless = alwaysWrites(chunk)
 	// The source counts twice, because the code has copies of its names and strings.
-	s.bytes = 2*len(source) + shrink(proto)
+	s.bytes = 2*len(source) + compiler.CodeBytes(proto)
 	// A new script counts as slow until its first quick run.
 	s.quickRunsNeeded.Store(1)
 	return s, ""
@@ -120,78 +112,16 @@ func (s *Script) noteRun(wasQuick bool) {
 	}
 }
 
-// compile compiles Lua code. fault is an error message that begins with the chunk name and, if known, the line.
+// compile compiles Lua code. fault is an error message that begins with the chunk name and the line.
 func compile(code, name string) (proto *lua.FunctionProto, chunk []ast.Stmt, fault string) {
-	defer func() {
-		if e := recover(); e != nil {
-			proto = nil
-			fault = name + ": the compiler cannot cope with this script"
-		}
-	}()
-	chunk, err := parse.Parse(strings.NewReader(code), name)
-	if err != nil {
-		return nil, nil, parseFault(err, code, name)
+	chunk, err := compiler.Parse(code)
+	if err == nil {
+		proto, err = compiler.Generate(chunk, name)
 	}
-	if isNestedTooDeeply(reflect.ValueOf(chunk), nestingMax) {
-		return nil, nil, name + ": chunk has too many syntax levels"
-	}
-	proto, err = lua.Compile(chunk, name)
 	if err != nil {
-		if e := (*lua.CompileError)(nil); errors.As(err, &e) {
-			return nil, nil, name + ":" + strconv.Itoa(e.Line) + ": " + e.Message
-		}
-		return nil, nil, name + ": " + err.Error()
+		return nil, nil, name + ":" + err.Error()
 	}
 	return proto, chunk, ""
-}
-
-// parseFault formats a syntax error with Lua's wording.
-func parseFault(err error, code, name string) string {
-	e := (*parse.Error)(nil)
-	if !errors.As(err, &e) {
-		return name + ": " + err.Error()
-	}
-	line, near := e.Pos.Line, e.Token
-	if line < 1 || near == "" {
-		line = 1 + strings.Count(strings.TrimRight(code, "\n"), "\n")
-		near = "<eof>"
-	}
-	message := "unexpected symbol"
-	switch e.Message {
-	case "unterminated string":
-		message = "unfinished string"
-	case "unterminated multiline string":
-		message = "unfinished long string"
-	case "invalid multiline comment":
-		message = "unfinished long comment"
-	case "illegal hexadecimal number":
-		message = "malformed number"
-	}
-	return name + ":" + strconv.Itoa(line) + ": " + message + " near '" + near + "'"
-}
-
-// isNestedTooDeeply reports whether a value is nested more deeply than the given number of levels.
-func isNestedTooDeeply(v reflect.Value, levels int) bool {
-	if levels == 0 {
-		return true
-	}
-	switch v.Kind() {
-	case reflect.Interface, reflect.Pointer:
-		return !v.IsNil() && isNestedTooDeeply(v.Elem(), levels)
-	case reflect.Slice:
-		for i := range v.Len() {
-			if isNestedTooDeeply(v.Index(i), levels) {
-				return true
-			}
-		}
-	case reflect.Struct:
-		for i := range v.NumField() {
-			if isNestedTooDeeply(v.Field(i), levels-1) {
-				return true
-			}
-		}
-	}
-	return false
 }
 
 // idleInterpreters is a pool of interpreters. Reusing them is safe, because a script cannot change what the next one

@@ -8,6 +8,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
 func TestCache(t *testing.T) {
@@ -17,12 +18,12 @@ func TestCache(t *testing.T) {
 	}
 	source := func(i int) []byte { return fmt.Appendf(nil, "return %d", i) }
 	c := NewCache(4 * sample.cacheBytes())
-	c.Load(source(9))
+	c.Load(source(9), nil)
 	if c.Find(SHA1(source(9))) == nil {
 		t.Fatal("a loaded script is not in the cache")
 	}
 	for i := range 5 {
-		if _, fault := c.Get(source(i)); fault != "" {
+		if _, fault := c.Get(source(i), nil); fault != "" {
 			t.Fatal(fault)
 		}
 		// Keep using script 0, so that it is not evicted.
@@ -36,12 +37,12 @@ func TestCache(t *testing.T) {
 	}
 	for i := range 4 {
 		// Scripts 0 and 3 were already added by Get. Load must protect them from eviction too.
-		c.Load(source(i))
+		c.Load(source(i), nil)
 	}
 	if c.Find(SHA1(source(9))) != nil || c.Find(SHA1(source(0))) == nil || c.Find(SHA1(source(4))) != nil {
 		t.Error("the most recently loaded scripts were not kept")
 	}
-	if _, fault := c.Get([]byte("return }")); !strings.HasPrefix(fault, "ERR Error compiling script") || c.Find(SHA1([]byte("return }"))) != nil {
+	if _, fault := c.Get([]byte("return }"), nil); !strings.HasPrefix(fault, "ERR Error compiling script") || c.Find(SHA1([]byte("return }"))) != nil {
 		t.Errorf("a script that does not compile: got %q, want a compile error and no entry in the cache", fault)
 	}
 	c.Flush()
@@ -72,6 +73,7 @@ func TestScriptsLeaveNoTrace(t *testing.T) {
 		pcall(rawset, getmetatable(_G), '__index', function() return 1 end) pcall(rawset, getmetatable(''), 'x', 1) return 1
 		cjson.encode_number_precision(3) redis.setresp(3) math.randomseed(1) return 1
 		ARGV[1] = 'x' KEYS.x = 1 return 1
+		pcall(function() setmetatable({}, {__newindex = _G}).x = 1 end) return 1
 		pcall(function() KEYS = 5 end) return 1
 		local f = string.gmatch('abc', '.') f() return 1`) {
 		if r := db.eval(Options{}, s, nil, nil); r.N != 1 {
@@ -83,6 +85,20 @@ func TestScriptsLeaveNoTrace(t *testing.T) {
 	}
 }
 
+func TestAScriptLeavesNoGoroutine(t *testing.T) {
+	// The bubble fails if a goroutine remains.
+	bubble.Test(t, func(t *testing.T) {
+		const suspend = "for i = 1, 3 do coroutine.wrap(function() coroutine.yield() redis.call('set', 'k', 'v') end)() end "
+		db := newDatabase()
+		for _, end := range []string{"return 1", "error()", "return ('x'):rep(1e9)"} {
+			db.eval(Options{}, suspend+end, nil, nil)
+		}
+		if len(db.stored) > 0 {
+			t.Error("a suspended coroutine has run on")
+		}
+	})
+}
+
 func TestScriptsRunConcurrently(t *testing.T) {
 	c := NewCache(1 << 20)
 	var wg sync.WaitGroup
@@ -90,7 +106,7 @@ func TestScriptsRunConcurrently(t *testing.T) {
 		wg.Go(func() {
 			db := newDatabase()
 			for n := range 200 {
-				s, _ := c.Get([]byte("local t = {} for i = 1, ARGV[1] do t[i] = i end return #t"))
+				s, _ := c.Get([]byte("local t = {} for i = 1, ARGV[1] do t[i] = i end return #t"), nil)
 				r := db.run(func(env *commands.Env) (reply.Reply, bool) {
 					return s.Run(env, nil, bytesOf([]string{fmt.Sprint(i*1000 + n)}), Options{})
 				})

@@ -9,42 +9,18 @@ import (
 
 var stringLibrary = library{
 	"byte": stringByte, "char": stringChar, "dump": stringDump, "find": stringFind, "format": stringFormat,
-	"gfind": stringGMatch, "gmatch": stringGMatch, "gsub": stringGSub, "len": stringLen, "lower": stringLower,
+	"gmatch": stringGMatch, "gsub": stringGSub, "len": stringLen, "lower": stringLower,
 	"match": stringMatch, "rep": stringRep, "reverse": stringReverse, "sub": stringSub, "upper": stringUpper,
 }
 
-// openString adds the string library, which also provides the methods of strings. It overrides arithmetic on strings,
-// because gopher-lua would parse "010" as octal.
+// openString adds the string library, which also provides the methods of strings.
 func (in *interpreter) openString() {
 	l := in.state
-	methods := l.CreateTable(0, 8)
-	methods.RawSetString("__index", in.open("string", stringLibrary))
-	for op, event := range arithmeticMetamethods {
-		methods.RawSetString(event, in.function("?", func(c call) int { return stringArithmetic(c, op, event) }))
-	}
-	methods.RawSetString("__unm", in.function("?", func(c call) int {
-		return c.results(-lua.LNumber(c.number(1)))
-	}))
+	functions, methods := in.open("string", stringLibrary), l.CreateTable(0, 1)
+	functions.RawSetString("gfind", functions.RawGetString("gmatch"))
+	methods.RawSetString("__index", functions)
 	methods.Metatable = in.lockedMeta
 	l.SetMetatable(lua.LString(""), methods)
-}
-
-var arithmeticMetamethods = map[int]string{
-	lua.OP_ADD: "__add", lua.OP_SUB: "__sub", lua.OP_MUL: "__mul", lua.OP_DIV: "__div", lua.OP_MOD: "__mod", lua.OP_POW: "__pow",
-}
-
-func stringArithmetic(c call, op int, event string) int {
-	// If the other operand is a table, use its metamethod.
-	for i := 1; i <= 2; i++ {
-		if t, ok := c.Get(i).(*lua.LTable); ok {
-			c.Push(c.GetMetaField(t, event))
-			c.Push(c.Get(1))
-			c.Push(c.Get(2))
-			c.Call(2, 1)
-			return 1
-		}
-	}
-	return c.results(lua.LNumber(calculate(op, c.number(1), c.number(2))))
 }
 
 // sliceBounds converts an inclusive Lua string range to slice bounds. Lua positions count from 1, or from the end if
@@ -252,7 +228,7 @@ func (r *replacement) add(start, end int) {
 		r.addText(string(value), start, end)
 		return
 	case *lua.LTable:
-		v = r.GetTable(value, r.captureValue(0, start, end))
+		v = r.operators().index(value, unnamed, r.captureValue(0, start, end))
 	default:
 		r.Push(value)
 		n := r.pushCaptures(start, end, true /* orWholeMatch */)

@@ -183,7 +183,7 @@ func structUnpack(c call) int {
 			v = lua.LNumber(math.Float64frombits(binary.LittleEndian.Uint64(f.convertByteOrder([]byte(data[offset : offset+size])))))
 		case 'c':
 			if size == 0 {
-				length, ok := toNumber(c.Get(-1))
+				length, ok := c.in.toNumber(c.Get(-1))
 				if resultCount == 0 || !ok {
 					c.fail("format 'c0' needs a previous size")
 				}

@@ -169,10 +169,7 @@ type sorter struct {
 func (s *sorter) less(a, b lua.LValue) bool {
 	s.chargeSteps(1)
 	if s.lessFunction == nil {
-		if fault := compareFault(s.LState, "__lt", a, b); fault != "" {
-			s.Error(lua.LString(fault), 0)
-		}
-		return s.LessThan(a, b)
+		return s.operators().compare(lua.OP_LT, a, b)
 	}
 	s.Push(s.lessFunction)
 	s.Push(a)

@@ -85,8 +85,6 @@ func (u *usage) visit(node any) {
 	case *ast.FunctionExpr:
 		u.assignUnknown(n.ParList.Names...)
 		u.visit(n.Stmts)
-	case *ast.FuncDefStmt:
-		u.assign([]ast.Expr{n.Name.Func}, []ast.Expr{n.Func})
 	case *ast.AssignStmt:
 		u.assign(n.Lhs, n.Rhs)
 	case *ast.LocalAssignStmt:

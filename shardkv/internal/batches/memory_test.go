@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/redis/script"
 )
 
 // records holds keys of any type, on which programs run one after another.
@@ -98,6 +99,22 @@ func TestAProgramWithoutMemoryStops(t *testing.T) {
 		env.Level = protocol.Highest
 		if interpreter.Run(&Program{Commands: []Command{{Args: args}}}, env) || env.Space.Memory() > 64*n {
 			t.Errorf("%s continued until it used %d bytes, want it to stop early", line, env.Space.Memory())
+		}
+	}
+}
+
+func TestALeaderWithoutMemoryCompilesNoScript(t *testing.T) {
+	fullGate := admit.New(admit.Options{Budget: admit.Budget{Bytes: 1}})
+	defer fullGate.Close()
+	interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
+	args := [][]byte{[]byte("eval"), []byte("return #{" + strings.Repeat("1,", 10_000) + "}"), []byte("0")}
+	for _, gate := range []*admit.Gate{fullGate, nil} {
+		env := interpreter.NewEnv(make(records), 1, &admit.Claim{Gate: gate})
+		env.Level = protocol.Highest
+		hasRun := interpreter.Run(&Program{Commands: []Command{{Args: args}}}, env)
+		isCached := interpreter.Scripts.Find(script.SHA1(args[1])) != nil
+		if hasMemory := gate == nil; hasRun != hasMemory || isCached != hasMemory {
+			t.Errorf("with memory: %v, the script has run: %v, and is cached: %v", hasMemory, hasRun, isCached)
 		}
 	}
 }

@@ -330,7 +330,7 @@ func (g *generator) program() []Command {
 		c.Database = db
 		if g.oneIn(7) {
 			c.Args = argsOf(g.script()...)
-			c.Script, _ = g.interpreter.Scripts.Get(c.Args[1])
+			c.Script, _ = g.interpreter.Scripts.Get(c.Args[1], nil /* reserve */)
 		} else {
 			c.Args = argsOf(g.call()...)
 		}
