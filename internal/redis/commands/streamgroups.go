@@ -79,8 +79,12 @@ func (c *Call) deliver(r *groupRead, consumer *keyspace.Consumer, o *syntax.Stre
 	from, _ := lastID.Next()
 	s.Each(from, keyspace.MaxEntryID, false /* backwards */, func(e keyspace.Entry) bool {
 		ids = append(ids, e.ID)
+		if isCounted(s, lastID, entriesRead) {
+			entriesRead++
+		} else {
+			entriesRead = entriesReadUpTo(s, e.ID)
+		}
 		lastID = e.ID
-		entriesRead = entriesReadAfter(s, e.ID, entriesRead)
 		return entries.add(replyEntry(e)) && entries.wantsMore(o.Count)
 	})
 	g.Move(lastID, entriesRead)
@@ -117,13 +121,10 @@ func (c *Call) readPending(r *groupRead, consumer *keyspace.Consumer, o *syntax.
 // unknownEntriesRead is the value of a group's entries-read counter if the count is unknown.
 const unknownEntriesRead = -1
 
-// entriesReadAfter returns a group's entries-read counter after the entry with the given ID is delivered. previous is
-// the counter's value before that.
-func entriesReadAfter(s *keyspace.Stream, id keyspace.EntryID, previous int64) int64 {
-	if previous != unknownEntriesRead && !deletedSince(s, id) {
-		return previous + 1
-	}
-	return entriesReadUpTo(s, id)
+// isCounted reports whether a group's entries-read counter tells its position. It does not if the group may have missed
+// entries after lastID, because they were trimmed or deleted.
+func isCounted(s *keyspace.Stream, lastID keyspace.EntryID, entriesRead int64) bool {
+	return entriesRead != unknownEntriesRead && lastID.Compare(s.FirstID()) >= 0 && !deletedSince(s, lastID)
 }
 
 // deletedSince reports whether an entry at or after id may have been deleted. If so, the stream's count of added
@@ -135,9 +136,11 @@ func deletedSince(s *keyspace.Stream, id keyspace.EntryID) bool {
 // hasGaps reports whether entries may have been deleted from the middle of the stream.
 func hasGaps(s *keyspace.Stream) bool { return s.Len() > 0 && s.DeletedID.Compare(s.FirstID()) >= 0 }
 
+func entriesAdded(s *keyspace.Stream) int64 { return int64(min(s.Added, math.MaxInt64)) }
+
 // entriesReadUpTo returns how many entries were ever added up to and including id, or unknownEntriesRead.
 func entriesReadUpTo(s *keyspace.Stream, id keyspace.EntryID) int64 {
-	added := int64(min(s.Added, math.MaxInt64))
+	added := entriesAdded(s)
 	first := s.FirstID()
 	switch cmpLast := id.Compare(s.LastID); {
 	case added == 0, cmpLast == 0, cmpLast < 0 && s.Len() == 0:
@@ -234,7 +237,7 @@ func runXGroupCreate(c *Call) {
 	}
 	switch {
 	case c.failed():
-	case s.AddGroup(c.arg(3), start, o.entriesRead):
+	case s.AddGroup(c.arg(3), start, min(o.entriesRead, entriesAdded(s))):
 		c.answer(reply.OK())
 	default:
 		c.fail("BUSYGROUP Consumer Group name already exists")
@@ -249,7 +252,7 @@ func runXGroupSetID(c *Call) {
 		start = c.idOrExtremeArg(4, 0 /* defaultSeq */)
 	}
 	if !c.failed() {
-		g.Move(start, o.entriesRead)
+		g.Move(start, min(o.entriesRead, entriesAdded(s)))
 		c.answer(reply.OK())
 	}
 }

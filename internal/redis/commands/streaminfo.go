@@ -155,9 +155,9 @@ func replyEntriesRead(n int64) reply.Reply {
 func replyLag(s *keyspace.Stream, g *keyspace.Group) reply.Reply {
 	entriesRead := g.Read
 	switch {
-	case s.Added == 0:
+	case s.Added == 0, s.Len() == 0:
 		return reply.Int(0)
-	case entriesRead == unknownEntriesRead || deletedSince(s, g.LastID):
+	case !isCounted(s, g.LastID, entriesRead):
 		entriesRead = entriesReadUpTo(s, g.LastID)
 	}
 	if entriesRead == unknownEntriesRead {

@@ -49,6 +49,9 @@ var (
 	treeSize  = regexp.MustCompile(`radix-tree-\w+\r\n:\d+\r\n`)
 )
 
+// groupLag matches the counters of a group, which Redis 7.0 gets wrong; see TestLagAsRecorded.
+var groupLag = regexp.MustCompile(`(entries-read|lag)\r\n[^\r]+\r\n`)
+
 // equalExceptTimes compares two replies to a command. Idle times may differ by ten seconds, because the two
 // sides run each command at different times.
 func equalExceptTimes(command, a, b string) bool {
@@ -62,6 +65,7 @@ func withoutTimes(command, reply string) (rest string, idleTimes []int) {
 	reply = nowID.ReplaceAllString(reply, "<now>")
 	// Flotilla has no radix tree, so ignore its statistics.
 	reply = treeSize.ReplaceAllString(reply, "")
+	reply = groupLag.ReplaceAllString(reply, "")
 	idle := idleField
 	if strings.EqualFold(command, "xpending") {
 		idle = idleEntry
@@ -630,6 +634,10 @@ func (g streamGenerator) command() []string {
 		"xinfo consumers "+k+" "+grp,
 	)
 	return strings.Fields(line)
+}
+
+func TestLagAsRecorded(t *testing.T) {
+	newLocalWithStoppedClock().replay(t, readTestdata(t, "lag.txt"))
 }
 
 // The replies are recorded, because CI runs Redis 7.0. It lacks SET IFEQ, MSETEX, XDELEX, XACKDEL and the related
