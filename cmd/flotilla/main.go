@@ -32,7 +32,12 @@ func main() {
 		finish                   = func() {}
 	)
 	args := os.Args[1:]
-	if isServer(args) {
+	command := commandPath(args)
+	if command == "flotilla start" {
+		// People send this signal to reload a service. A service manager would take the exit for intended, and not restart it.
+		signal.Ignore(syscall.SIGHUP)
+	}
+	if isServer(command) {
 		relaxTimers() // This may start the program again, with os.Args.
 		args = runcmd.HidePassword(args)
 		signal.Ignore(syscall.SIGPIPE) // The reader of the log may go away.
@@ -51,8 +56,14 @@ func main() {
 	os.Exit(exitStatus(code))
 }
 
-// isServer reports whether a command line runs nodes.
-func isServer(args []string) bool {
+// commandPath returns the command that a command line names, such as "flotilla start", or "".
+func commandPath(args []string) string {
 	c, _, err := newRootCommand().Find(args)
-	return err == nil && (c.CommandPath() == "flotilla start" || c.CommandPath() == "flotilla dev")
+	if err != nil {
+		return ""
+	}
+	return c.CommandPath()
 }
+
+// isServer reports whether a command runs nodes.
+func isServer(command string) bool { return command == "flotilla start" || command == "flotilla dev" }

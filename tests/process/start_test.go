@@ -8,7 +8,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
-	"os/signal"
 	"path/filepath"
 	"runtime"
 	"strings"
@@ -23,7 +22,7 @@ import (
 )
 
 // TestANodeUnderAServiceManager runs a node as a service manager would, with its password in a file. Every log line must be
-// JSON, even that of a refused start, and SIGHUP must stop the node cleanly.
+// JSON, even that of a refused start, and SIGHUP must not stop the node.
 func TestANodeUnderAServiceManager(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -45,14 +44,17 @@ func TestANodeUnderAServiceManager(t *testing.T) {
 			t.Errorf("with the password %q, SET returned %v, want the error %q", password, err, want)
 		}
 	}
-	hangup := syscall.SIGHUP
-	// Under nohup, SIGHUP is ignored, and the node inherits that.
-	if signal.Ignored(hangup) {
-		hangup = syscall.SIGTERM
+	n.Signal(syscall.SIGHUP)
+	// A node that stops would close its port during these writes.
+	for range 100 {
+		r := c.RedisWith(redis.Options{Addr: c.RESP(0), Password: "sesame", MaxRetries: -1})
+		if err := r.Incr(t.Context(), "counter").Err(); err != nil {
+			t.Fatalf("after SIGHUP: %v", err)
+		}
 	}
-	n.Signal(hangup)
+	n.Signal(syscall.SIGTERM)
 	if code := n.WaitExit(wait.Deadline); code != 0 {
-		t.Errorf("exit code %d after %s, want 0", code, hangup)
+		t.Errorf("exit code %d after SIGTERM, want 0", code)
 	}
 	checkJSONLog(t, n, "node started", "leader changed", "node stopping")
 
