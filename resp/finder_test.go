@@ -32,6 +32,7 @@ func (c *threeNodes) Map() *shardmap.Map {
 
 func (c *threeNodes) Self() raft.NodeID          { return 1 }
 func (c *threeNodes) Serves(id raft.NodeID) bool { return !c.silent[id].Load() }
+func (c *threeNodes) Hangs(id raft.NodeID) bool  { return c.silent[id].Load() }
 func (c *threeNodes) Alone() bool                { return c.silent[2].Load() && c.silent[3].Load() }
 
 // startFinder returns the addresses of the Redis port and the finder port.

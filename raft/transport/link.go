@@ -115,6 +115,8 @@ type link struct {
 
 	up     bool
 	silent bool
+	// timedOut is true if the peer has gone down without a broken connection, and has not been up since.
+	timedOut bool
 	// downCount counts how often the peer has gone down, so that even a brief outage is reported.
 	downCount uint64
 	reported  reportedState
@@ -220,6 +222,7 @@ func (l *link) confirm(now time.Time, suspectAfter time.Duration) {
 	l.confirmedAt = now
 	l.up = true
 	l.silent = false
+	l.timedOut = false
 }
 
 // timeout returns the peer's current liveness timeout.
@@ -290,6 +293,7 @@ func (l *link) expire(now time.Time, suspectAfter time.Duration) (wentDown bool)
 	}
 	l.staleSeq = l.seq
 	l.silent = true
+	l.timedOut = l.up
 	return l.markDown()
 }
 
@@ -371,6 +375,8 @@ type PeerLiveness struct {
 	Node raft.NodeID
 	// Up is true if the peer has confirmed within SuspectAfter that it hears us.
 	Up bool
+	// TimedOut is true if the peer is down because it has stopped answering, and not because its connection broke.
+	TimedOut bool
 	// Boot is the boot number in the peer's last ping, or 0 if none has arrived.
 	Boot uint64
 	// HeardAt is when the peer's last ping arrived, or zero if none has.

@@ -288,7 +288,7 @@ func (p *peer) liveness() PeerLiveness {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	l := &p.link
-	return PeerLiveness{Node: p.id, Up: l.up, Boot: l.boot, HeardAt: l.heardAt, ProvenAt: l.provenAt, RTT: l.rtt}
+	return PeerLiveness{Node: p.id, Up: l.up, TimedOut: l.timedOut, Boot: l.boot, HeardAt: l.heardAt, ProvenAt: l.provenAt, RTT: l.rtt}
 }
 
 // clock estimates the peer's current wall clock in Unix milliseconds. ok is false if the peer is not up.

@@ -60,7 +60,11 @@ func TestASentinelClientGoesOn(t *testing.T) {
 				}
 				var switchTime maxDuration
 				switchTime.record(time.Since(s.faultAt), "until +switch-master")
-				switchTime.checkAtMost(s.t, switchMax)
+				if f.name == unpluggedLeader.name {
+					switchTime.checkAtMost(s.t, switchMax)
+				} else if waited := time.Since(s.faultAt); waited < time.Second || waited > time.Second+switchMax {
+					s.t.Errorf("+switch-master has come after %v, want it just after clients have had a second to reconnect", waited)
+				}
 
 				text := message.([]any)[2].(string) // name, old host and port, new host and port
 				words := strings.Fields(text)

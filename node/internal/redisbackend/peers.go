@@ -5,11 +5,13 @@ import (
 
 	"github.com/flotilla-kv/flotilla/node/internal/clusterview"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
 // Pings is the part of transport.Transport that knows what the other nodes say about themselves.
 type Pings interface {
 	Serves(raft.NodeID) (serves, current bool)
+	Liveness(raft.NodeID) (transport.PeerLiveness, bool)
 	Boot(raft.NodeID) (uint64, bool)
 	Clock(raft.NodeID) (unixMs int64, ok bool)
 }
@@ -33,6 +35,12 @@ func (p Peers) Serves(id raft.NodeID) bool {
 	}
 	serves, isCurrent := p.Pings.Serves(id)
 	return serves && (isCurrent || p.GossipKnows(id)) // If the transport's answer is stale, also ask gossip. It is slower, but needs no config group.
+}
+
+// Hangs reports whether a node has stopped answering without closing its connections. It implements resp.Peers.
+func (p Peers) Hangs(id raft.NodeID) bool {
+	liveness, _ := p.Pings.Liveness(id)
+	return liveness.TimedOut
 }
 
 // Alone reports whether this node reaches no other node. It implements resp.Peers.

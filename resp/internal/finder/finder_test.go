@@ -17,6 +17,8 @@ import (
 type threeNodes struct {
 	// silent[id] is true if the node with that ID does not respond.
 	silent [4]atomic.Bool
+	// areKilled is true if the silent nodes have closed their connections.
+	areKilled bool
 }
 
 func (c *threeNodes) Map() *shardmap.Map {
@@ -29,6 +31,7 @@ func (c *threeNodes) Map() *shardmap.Map {
 
 func (c *threeNodes) Self() raft.NodeID          { return 1 }
 func (c *threeNodes) Serves(id raft.NodeID) bool { return !c.silent[id].Load() }
+func (c *threeNodes) Hangs(id raft.NodeID) bool  { return c.silent[id].Load() && !c.areKilled }
 func (c *threeNodes) Alone() bool                { return c.silent[2].Load() && c.silent[3].Load() }
 
 // TestTheFirstNodeTakesClients starts with a node that is alone in the map. It then learns about other nodes before it
