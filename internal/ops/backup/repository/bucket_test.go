@@ -1,7 +1,7 @@
 package repository
 
 import (
-	"context"
+	"cmp"
 	"crypto/md5"
 	"crypto/x509"
 	"encoding/base64"
@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
@@ -18,6 +17,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -47,27 +47,28 @@ func startS3(t *testing.T) *s3Server {
 	t.Setenv("AWS_ACCESS_KEY_ID", "user")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "secret-of-the-user")
 	t.Setenv("AWS_SHARED_CREDENTIALS_FILE", filepath.Join(t.TempDir(), "none"))
+	t.Setenv("AWS_CONFIG_FILE", filepath.Join(t.TempDir(), "none"))
+	for _, name := range []string{"AWS_ACCESS_KEY", "AWS_SECRET_KEY", "AWS_PROFILE", "AWS_REGION", "AWS_DEFAULT_REGION"} {
+		t.Setenv(name, "")
+	}
 	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
 	s := &s3Server{objects: make(map[string]s3Object), refuse: func(*http.Request) (int, string) { return 0, "" }}
-	s.Server = httptest.NewTLSServer(s)
-	t.Cleanup(s.Close)
+	// The network is in memory, so that tests of retries can use virtual time.
+	s.Server = httptest.NewTestServer(t, s)
 	return s
 }
 
 // open opens the repository s3://safe/flotilla. All connections go to the test's server, regardless of the host
-// name.
+// name. The options of the URL default to a region.
 func (s *s3Server) open(t *testing.T, options string) (*Repository, error) {
 	t.Helper()
-	files, dest, err := openBucket("s3://safe/flotilla?endpoint=https://s3.test&region=here" + options)
+	files, dest, err := openBucket("s3://safe/flotilla?endpoint=https://s3.test" + cmp.Or(options, "&region=here"))
 	if err != nil {
-		t.Fatal(err)
+		return nil, err
 	}
 	b := files.(*bucket)
 	b.transport.Proxy = nil
-	b.transport.TLSClientConfig.InsecureSkipVerify = true
-	b.transport.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "tcp", s.Listener.Addr().String())
-	}
+	b.transport.DialTLSContext = s.Client().Transport.(*http.Transport).DialTLSContext
 	t.Cleanup(func() { files.close() })
 	return openIn(t.Context(), files, dest, Options{}, true /* create */)
 }
@@ -130,6 +131,23 @@ func refuseS3(w http.ResponseWriter, status int, code string) {
 	w.Header().Set("Content-Type", "application/xml")
 	w.WriteHeader(status)
 	fmt.Fprintf(w, "<Error><Code>%s</Code><Message>as planned</Message></Error>", code)
+}
+
+// mustOpen is open for tests that expect it to succeed.
+func (s *s3Server) mustOpen(t *testing.T) *Repository {
+	t.Helper()
+	r, err := s.open(t, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return r
+}
+
+// inVirtualTime runs a subtest with a server of its own, in which pauses take no time.
+func inVirtualTime(t *testing.T, name string, test func(*testing.T, *s3Server)) {
+	t.Run(name, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) { test(t, startS3(t)) })
+	})
 }
 
 // backUp makes a small backup.
@@ -256,7 +274,7 @@ func TestAWrongRegion(t *testing.T) {
 // others need the option style=virtual.
 func TestBucketInTheHostName(t *testing.T) {
 	// The table maps the options in the URL to the error code with which the server refuses path-style requests.
-	for options, code := range map[string]string{"": "SecondLevelDomainForbidden", "&style=virtual": "NoSuchBucket"} {
+	for options, code := range map[string]string{"": "SecondLevelDomainForbidden", "&region=here&style=virtual": "NoSuchBucket"} {
 		s := startS3(t)
 		s.refuse = func(r *http.Request) (int, string) {
 			if r.Host != "safe.s3.test" {
@@ -316,7 +334,9 @@ func TestHTTPSWorksWithoutSystemCertificates(t *testing.T) {
 		}
 	}
 	system := x509.NewCertPool()
-	system.AddCert(startS3(t).Certificate())
+	server := httptest.NewTLSServer(nil)
+	defer server.Close()
+	system.AddCert(server.Certificate())
 	if rootsIfNone(system) != system {
 		t.Error("the system's certificates are not used")
 	}

@@ -98,6 +98,10 @@ func IsFull(err error) bool {
 // IsUnreachable reports whether an error means that a repository is gone, is damaged or does not answer. It returns
 // false if the caller only lacks a key, credentials or permissions.
 func IsUnreachable(err error) bool {
+	if lacksCredentials(err) {
+		// The caller's deadline may have passed during the retries.
+		return false
+	}
 	var errno syscall.Errno
 	if errors.As(err, &errno) && !errors.Is(errno, fs.ErrPermission) {
 		return true

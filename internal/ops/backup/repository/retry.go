@@ -14,12 +14,15 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
-// Requests to a bucket are retried after errors that may be temporary: broken connections, truncated responses, and an
-// overloaded or restarting server. The pauses add up to about a minute.
+// Requests to a bucket are retried after errors that may be temporary: broken connections, truncated responses, an
+// overloaded or restarting server, and credentials that are being renewed. The pauses add up to about a minute.
 const (
 	triesMax = 10
 	// triesBeforeContact applies until the server has responded once, because its address may be wrong.
 	triesBeforeContact = 3
+	// triesBeforeSuccess applies to credentials that have never worked, because they may be wrong. Its pauses add up to
+	// about 1.5 seconds.
+	triesBeforeSuccess = 5
 	pauseFirst         = 100 * time.Millisecond
 	pauseMax           = 15 * time.Second
 	// responseTimeout limits the wait for the start of a response.
@@ -45,14 +48,23 @@ func (b *bucket) withRetries(ctx context.Context, do func(context.Context) error
 			b.hasResponded.Store(true)
 		}
 		switch {
-		case err == nil || isFinal(err):
+		case err == nil:
+			b.hasSucceeded.Store(true)
+			return nil
+		case isFinal(err):
 			return err
 		case ctx.Err() != nil && previousErr != nil:
 			// Include the previous error, which is more informative than the cancellation.
 			return fmt.Errorf("%w (%w)", ctx.Err(), previousErr)
 		case ctx.Err() != nil:
 			return err
-		case n == triesMax, n == triesBeforeContact && !b.hasResponded.Load():
+		case lacksCredentials(err):
+			if n == triesMax || (n >= triesBeforeSuccess && !b.hasSucceeded.Load()) {
+				return explainCredentials(err)
+			}
+			// The library would reuse them until the time at which they claim to expire.
+			b.credentials.Expire()
+		case n == triesMax, n >= triesBeforeContact && !b.hasResponded.Load():
 			return unavailableError{fmt.Errorf("%w (tried %d times)", err, n)}
 		}
 		previousErr = err
@@ -77,6 +89,9 @@ func responseOf(err error) (answer minio.ErrorResponse) {
 func isFinal(err error) bool {
 	if errors.Is(err, ErrDamaged) {
 		return true
+	}
+	if lacksCredentials(err) {
+		return false
 	}
 	answer := responseOf(err)
 	switch answer.Code {

@@ -25,13 +25,16 @@ import (
 
 // bucket keeps files in an S3 bucket.
 type bucket struct {
-	client    *minio.Client
-	transport *http.Transport
-	name      string
+	client      *minio.Client
+	transport   *http.Transport
+	credentials *credentials.Credentials
+	name        string
 	// prefix is prepended to all paths. It is empty or ends in a slash.
 	prefix string
 	// hasResponded is true once the server has responded. Later failures are probably temporary.
 	hasResponded atomic.Bool
+	// hasSucceeded is true once a request has succeeded. Credentials that fail later are probably being renewed.
+	hasSucceeded atomic.Bool
 	// needsBucketInHost is true if the server requires the bucket in the host name.
 	needsBucketInHost atomic.Bool
 }
@@ -52,12 +55,9 @@ func openBucket(dest string) (fileStore, string, error) {
 		system, _ := x509.SystemCertPool()
 		c.RootCAs = rootsIfNone(system)
 	}
-	chain := credentials.NewChainCredentials(location.credentials())
-	if keys, err := chain.GetWithContext(nil); err != nil || keys.AccessKeyID == "" {
-		return nil, "", fmt.Errorf("%s: no S3 credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use ~/.aws/credentials", location)
-	}
 	b := &bucket{transport: transport, name: location.bucket, prefix: location.prefix}
-	b.client, err = minio.New(location.host, &minio.Options{Creds: chain, Secure: location.secure, Region: location.region, Transport: transport, MaxRetries: 1,
+	b.credentials = credentials.New(&firstProvider{location.credentials()})
+	b.client, err = minio.New(location.host, &minio.Options{Creds: b.credentials, Secure: location.secure, Region: location.region, Transport: transport, MaxRetries: 1,
 		BucketLookupViaURL: func(url.URL, string) minio.BucketLookupType {
 			if b.needsBucketInHost.Load() {
 				return minio.BucketLookupDNS
@@ -159,16 +159,6 @@ func (p *bucketLocation) setEndpoint(endpoint string) error {
 	p.host = u.Host
 	p.secure = u.Scheme == "https"
 	return nil
-}
-
-// credentials returns the credential providers. The metadata service is used only on request, because outside a cloud
-// its address may belong to an untrusted host.
-func (p bucketLocation) credentials() []credentials.Provider {
-	providers := []credentials.Provider{&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}}
-	if p.usesInstanceCredentials {
-		providers = append(providers, &credentials.IAM{Client: &http.Client{Timeout: responseTimeout}})
-	}
-	return providers
 }
 
 // request runs a request with retries. It switches to virtual-hosted style if the server requires that, and explains a
