@@ -29,6 +29,8 @@ type s3Server struct {
 	lifecycle string
 	// refuse returns the error for a request, or an empty code to accept it.
 	refuse func(r *http.Request) (status int, code string)
+	// intercept, if not nil, reports whether it has answered a request in place of the server.
+	intercept func(http.ResponseWriter, *http.Request) bool
 
 	// mu guards the fields below.
 	mu       sync.Mutex
@@ -81,6 +83,9 @@ func (s *s3Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.requests++
+	if s.intercept != nil && s.intercept(w, r) {
+		return
+	}
 	if status, code := s.refuse(r); code != "" {
 		refuseS3(w, status, code)
 		return

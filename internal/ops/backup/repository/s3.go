@@ -57,7 +57,8 @@ func openBucket(dest string) (fileStore, string, error) {
 	}
 	b := &bucket{transport: transport, name: location.bucket, prefix: location.prefix}
 	b.credentials = credentials.New(&firstProvider{location.credentials()})
-	b.client, err = minio.New(location.host, &minio.Options{Creds: b.credentials, Secure: location.secure, Region: location.region, Transport: transport, MaxRetries: 1,
+	b.client, err = minio.New(location.host, &minio.Options{Creds: b.credentials, Secure: location.secure, Region: location.region,
+		Transport: checkedTransport{transport}, MaxRetries: 1,
 		BucketLookupViaURL: func(url.URL, string) minio.BucketLookupType {
 			if b.needsBucketInHost.Load() {
 				return minio.BucketLookupDNS
