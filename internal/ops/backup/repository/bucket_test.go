@@ -275,6 +275,62 @@ func TestAWrongRegion(t *testing.T) {
 	}
 }
 
+// A user who may not ask for the region learns it from the first refusal.
+func TestTheRegionComesFromARefusal(t *testing.T) {
+	s := startS3(t)
+	s.intercept = func(w http.ResponseWriter, r *http.Request) bool {
+		switch {
+		case r.URL.Query().Has("location"):
+			refuseS3(w, http.StatusForbidden, "AccessDenied")
+		case !strings.Contains(r.Header.Get("Authorization"), "/eu-7/"):
+			w.Header().Set("X-Amz-Bucket-Region", "eu-7")
+			refuseS3(w, http.StatusBadRequest, "AuthorizationHeaderMalformed")
+		default:
+			return false
+		}
+		return true
+	}
+	r, err := s.open(t, "&style=path")
+	if err != nil {
+		t.Fatal(err)
+	}
+	backUp(t, r, "monday")
+}
+
+func TestTemporaryErrorsAreRetried(t *testing.T) {
+	for code, status := range map[string]int{"Throttling": 400, "ThrottlingException": 400, "RequestLimitExceeded": 400, "RequestThrottled": 403,
+		"XAmzContentSHA256Mismatch": 400, "ClientDisconnected": 499, "RequestTimeout": 400, "ConditionalRequestConflict": 409, "SlowDown": 503} {
+		inVirtualTime(t, code, func(t *testing.T, s *s3Server) {
+			s.refuseEveryOther(status, code)
+			backUp(t, s.mustOpen(t), "monday")
+		})
+	}
+}
+
+// Some servers, such as Google's, refuse to delete a missing file. A retry after a lost response meets that.
+func TestRemovingAMissingFile(t *testing.T) {
+	s := startS3(t)
+	r := s.mustOpen(t)
+	for code, wantSuccess := range map[string]bool{"NoSuchKey": true, "NoSuchBucket": false} {
+		s.refuse = func(*http.Request) (int, string) { return http.StatusNotFound, code }
+		if err := r.files.remove(t.Context(), "records/gone"); (err == nil) != wantSuccess {
+			t.Errorf("%s: got the error %v, want success: %v", code, err, wantSuccess)
+		}
+	}
+}
+
+func TestAFullBucket(t *testing.T) {
+	for code, status := range map[string]int{"QuotaExceeded": 403, "XMinioAdminBucketQuotaExceeded": 400, "XMinioStorageFull": 507} {
+		inVirtualTime(t, code, func(t *testing.T, s *s3Server) {
+			r := s.mustOpen(t)
+			s.refuse = func(*http.Request) (int, string) { return status, code }
+			if err := r.files.put(t.Context(), "records/monday", nil, true /* replace */); !IsFull(err) {
+				t.Errorf("got %v, want an error for which IsFull is true", err)
+			}
+		})
+	}
+}
+
 // TestBucketInTheHostName covers servers that require virtual-hosted-style requests. Some say so in an error, and
 // others need the option style=virtual.
 func TestBucketInTheHostName(t *testing.T) {

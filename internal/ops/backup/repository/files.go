@@ -92,7 +92,8 @@ func LocationName(dest string) (string, error) {
 
 // IsFull reports whether an error means that the destination is out of space or over its quota.
 func IsFull(err error) bool {
-	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || slices.Contains([]string{"QuotaExceeded", "XMinioStorageFull"}, responseOf(err).Code)
+	codes := []string{"QuotaExceeded", "XMinioAdminBucketQuotaExceeded", "XMinioStorageFull"}
+	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || slices.Contains(codes, responseOf(err).Code)
 }
 
 // IsUnreachable reports whether an error means that a repository is gone, is damaged or does not answer. It returns

@@ -85,6 +85,9 @@ func responseOf(err error) (answer minio.ErrorResponse) {
 	return answer
 }
 
+// statusClientClosedRequest is how nginx and MinIO report a broken connection.
+const statusClientClosedRequest = 499
+
 // isFinal reports whether a request would fail again.
 func isFinal(err error) bool {
 	if errors.Is(err, ErrDamaged) {
@@ -95,12 +98,13 @@ func isFinal(err error) bool {
 	}
 	answer := responseOf(err)
 	switch answer.Code {
-	case "RequestTimeout", "IncompleteBody", "BadDigest", "ConditionalRequestConflict", "OperationAborted":
+	case "RequestTimeout", "IncompleteBody", "BadDigest", "XAmzContentSHA256Mismatch", "ConditionalRequestConflict", "OperationAborted",
+		"Throttling", "ThrottlingException", "RequestLimitExceeded", "RequestThrottled":
 		// These errors are temporary, despite their 4xx status.
 		return false
 	}
 	switch answer.StatusCode {
-	case http.StatusRequestTimeout, http.StatusTooManyRequests:
+	case http.StatusRequestTimeout, http.StatusTooManyRequests, statusClientClosedRequest:
 		return false
 	case http.StatusNotImplemented:
 		return true

@@ -37,6 +37,8 @@ type bucket struct {
 	hasSucceeded atomic.Bool
 	// needsBucketInHost is true if the server requires the bucket in the host name.
 	needsBucketInHost atomic.Bool
+	// mayLearnRegion is true if the user has named no region, and no refusal has named one yet.
+	mayLearnRegion atomic.Bool
 }
 
 // openBucket opens s3://BUCKET/PREFIX?endpoint=URL&region=REGION&style=STYLE. It sends no request to the server.
@@ -57,6 +59,7 @@ func openBucket(dest string) (fileStore, string, error) {
 	}
 	b := &bucket{transport: transport, name: location.bucket, prefix: location.prefix}
 	b.credentials = credentials.New(&firstProvider{location.credentials()})
+	b.mayLearnRegion.Store(location.region == "")
 	b.client, err = minio.New(location.host, &minio.Options{Creds: b.credentials, Secure: location.secure, Region: location.region,
 		Transport: checkedTransport{transport}, MaxRetries: 1,
 		BucketLookupViaURL: func(url.URL, string) minio.BucketLookupType {
@@ -171,6 +174,10 @@ func (b *bucket) request(ctx context.Context, do func(context.Context) error) er
 		return b.request(ctx, do)
 	}
 	if wrongRegion := answer.StatusCode/100 == 3 || slices.Contains(wrongRegionCodes, answer.Code); wrongRegion && answer.Region != "" {
+		if b.mayLearnRegion.Swap(false) {
+			// The library has noted the region for its next request.
+			return b.request(ctx, do)
+		}
 		return fmt.Errorf("the bucket is in another region: add region=%s (%w)", answer.Region, err)
 	}
 	return err
@@ -305,9 +312,14 @@ func (b *bucket) listPage(ctx context.Context, prefix, after string) (page []min
 }
 
 func (b *bucket) remove(ctx context.Context, path string) error {
-	return b.request(ctx, func(ctx context.Context) error {
+	err := b.request(ctx, func(ctx context.Context) error {
 		return b.client.RemoveObject(ctx, b.name, b.prefix+path, minio.RemoveObjectOptions{})
 	})
+	if responseOf(err).Code == minio.NoSuchKey {
+		// Unlike S3, some servers report that the file is already gone.
+		return nil
+	}
+	return err
 }
 
 // lifecycleTimeout is the timeout for reading a bucket's lifecycle rules.
