@@ -357,7 +357,11 @@ func TestRisks(t *testing.T) {
 		return "<Rule><ID>old</ID><Status>" + status + "</Status>" + filter + action + "</Rule>"
 	}
 	const expire = "<Expiration><Days>30</Days></Expiration>"
+	const toGlacier = "<Transition><Days>90</Days><StorageClass>GLACIER</StorageClass></Transition>"
+	const toInfrequent = "<Transition><Days>30</Days><StorageClass>STANDARD_IA</StorageClass></Transition>"
 	for rules, want := range map[string]string{
+		rule("Enabled", "", toGlacier+toInfrequent): "to GLACIER",
+		rule("Enabled", "", toInfrequent+toGlacier): "to GLACIER",
 		"": "",
 		rule("Enabled", "<Filter></Filter>", expire):                                                                         "after 30 days",
 		rule("Enabled", "<Prefix>flot</Prefix>", expire):                                                                     "after 30 days",

@@ -39,8 +39,15 @@ func (c checkedTransport) RoundTrip(request *http.Request) (*http.Response, erro
 		start, _ := io.ReadAll(io.LimitReader(response.Body, quotedBytesMax))
 		return nil, fmt.Errorf("%w: %s %q", errForeignResponse, response.Status, start)
 	}
+	if w, ok := request.Context().Value(lifecycleCopyKey{}).(io.Writer); ok && request.URL.Query().Has("lifecycle") {
+		response.Body = readCloser{io.TeeReader(response.Body, w), response.Body}
+	}
 	return response, nil
 }
+
+// lifecycleCopyKey is the context key of a writer that gets a bucket's lifecycle rules as XML, which the library does not
+// return.
+type lifecycleCopyKey struct{}
 
 const (
 	// peekBytesMax limits the search for the root of a response.

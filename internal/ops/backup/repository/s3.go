@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/x509"
+	"encoding/xml"
 	"errors"
 	"fmt"
 	"io"
@@ -325,15 +326,27 @@ func (b *bucket) remove(ctx context.Context, path string) error {
 // lifecycleTimeout is the timeout for reading a bucket's lifecycle rules.
 const lifecycleTimeout = 10 * time.Second
 
+// lifecycleRule is a rule with all its transitions. The library keeps only the last one.
+type lifecycleRule struct {
+	lifecycle.Rule
+	Transitions []lifecycle.Transition `xml:"Transition"`
+}
+
 // risks implements Repository.Risks. It returns nothing if the rules cannot be read.
 func (b *bucket) risks(ctx context.Context) (risks []string) {
 	ctx, cancel := context.WithTimeout(ctx, lifecycleTimeout)
 	defer cancel()
-	rules, err := b.client.GetBucketLifecycle(ctx, b.name)
-	if err != nil {
+	var body bytes.Buffer
+	if _, err := b.client.GetBucketLifecycle(context.WithValue(ctx, lifecycleCopyKey{}, &body), b.name); err != nil {
 		return nil
 	}
-	for _, r := range rules.Rules {
+	var config struct {
+		Rules []lifecycleRule `xml:"Rule"`
+	}
+	if xml.Unmarshal(body.Bytes(), &config) != nil {
+		return nil
+	}
+	for _, r := range config.Rules {
 		if effect := describeHarm(&r); effect != "" && b.isAffectedBy(&r) {
 			risks = append(risks, fmt.Sprintf("rule %q of the bucket's lifecycle %s. New backups use old files too, so this will damage them: %s", r.ID, effect, b.exclusionAdvice()))
 		}
@@ -351,10 +364,8 @@ func (b *bucket) exclusionAdvice() string {
 }
 
 // describeHarm describes how a rule damages old files that are still needed, or returns "" if it is harmless.
-func describeHarm(r *lifecycle.Rule) string {
+func describeHarm(r *lifecycleRule) string {
 	days := max(int(r.Expiration.Days), r.AllVersionsExpiration.Days)
-	// Files in other storage classes can still be read directly.
-	archived := slices.Contains([]string{"GLACIER", "DEEP_ARCHIVE"}, r.Transition.StorageClass)
 	switch {
 	case r.Status != "Enabled":
 		return ""
@@ -362,15 +373,19 @@ func describeHarm(r *lifecycle.Rule) string {
 		return fmt.Sprintf("deletes files after %d days", days)
 	case !r.Expiration.Date.IsZero():
 		return "deletes files on " + r.Expiration.Date.Format(time.DateOnly)
-	case archived:
-		return "moves files to " + r.Transition.StorageClass + ", where they cannot be read at once"
+	}
+	for _, t := range r.Transitions {
+		// Files in other storage classes can still be read directly.
+		if t.StorageClass == "GLACIER" || t.StorageClass == "DEEP_ARCHIVE" {
+			return "moves files to " + t.StorageClass + ", where they cannot be read at once"
+		}
 	}
 	return ""
 }
 
 // isAffectedBy reports whether a rule applies to the files of backups. Rules with a tag filter do not, because the
 // files have no tags.
-func (b *bucket) isAffectedBy(r *lifecycle.Rule) bool {
+func (b *bucket) isAffectedBy(r *lifecycleRule) bool {
 	f := r.RuleFilter
 	if f.Tag.Key != "" || len(f.And.Tags) > 0 {
 		return false
