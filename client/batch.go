@@ -77,8 +77,9 @@ func (c *Client) batch(ctx context.Context, method string, ops []Op, options []R
 	return results, nil
 }
 
-// runParts sends the parts of a batch. If a part is refused as invalid, its values may be too large in total, so its
-// operations are retried one by one. runParts returns the number of requests and the errors of those that failed.
+// runParts sends the parts of a batch. If a part is refused, its values may be too large in total, or one of its shards
+// may be in quarantine, so its operations are retried one by one. runParts returns the number of requests and the errors
+// of those that failed.
 func (c *Client) runParts(ctx context.Context, parts []*batchPart, options []ReadOption, ops []Op, results []OpResult) (requestCount int, failures []error) {
 	requests := make([]*flotillav1.Request, len(parts))
 	for i, part := range parts {
@@ -86,7 +87,7 @@ func (c *Client) runParts(ctx context.Context, parts []*batchPart, options []Rea
 	}
 	for i, a := range c.doAll(ctx, requests) {
 		part := parts[i]
-		if len(part.positions) > 1 && errors.Is(a.err, ErrInvalid) && !errors.Is(a.err, ErrUnknownOutcome) && part.canRetryAfter(parts[i+1:]) {
+		if len(part.positions) > 1 && mayBeDueToOneKey(a.err) && !errors.Is(a.err, ErrUnknownOutcome) && part.canRetryAfter(parts[i+1:]) {
 			n, partFailures := c.runParts(ctx, part.splitByOp(), options, ops, results)
 			requestCount += n
 			failures = append(failures, partFailures...)

@@ -51,9 +51,9 @@ var (
 	// Reads and deletes still work.
 	ErrNoSpace = errors.New("no space left")
 	// ErrDamaged means that the request needs data that a disk has damaged, and that no other
-	// replica could supply it in time. The error also matches ErrUnavailable. If a part of a
-	// large value is lost for good, or if a shard is in quarantine after a move, it matches
-	// ErrInvalid instead, because a retry cannot help.
+	// replica could supply it in time, or that a shard is in quarantine until an operator decides.
+	// The error also matches ErrUnavailable. If a part of a large value is lost for good, it
+	// matches ErrInvalid instead, because a retry cannot help.
 	ErrDamaged = errors.New("data is damaged")
 	// ErrCrossShard means that a transaction cannot use keys in different shards, because
 	// the cluster has not finished its upgrade from release 0.1.0. Run "flotilla upgrade

@@ -32,6 +32,16 @@ func (e *callError) Error() string         { return e.err.Error() }
 func (e *callError) Unwrap() error         { return e.err }
 func (e *callError) Code() flotillav1.Code { return e.code }
 func (e *callError) NoSpace() bool         { return errors.Is(e.err, ErrNoSpace) }
+func (e *callError) Quarantined() bool     { return errors.Is(e.err, errQuarantined) }
+
+// errQuarantined marks the refusal for a shard in quarantine. It matches ErrUnavailable instead of ErrInvalid, so that
+// whatever outlasts an outage also outlasts a quarantine.
+var errQuarantined = errors.Join(ErrDamaged, ErrUnavailable)
+
+// mayBeDueToOneKey reports whether a request that was refused as a whole may succeed without some of its keys.
+func mayBeDueToOneKey(err error) bool {
+	return errors.Is(err, ErrInvalid) || errors.Is(err, errQuarantined)
+}
 
 // refusalError is the error of a call that the client did not accept.
 func refusalError(code flotillav1.Code, err error) error { return &callError{err: err, code: code} }
@@ -68,6 +78,9 @@ func explain(f *routing.Failure) error {
 	case routing.ReasonCrossShard:
 		return &explainedError{withPrefix(ErrCrossShard.Error(), detail), []error{ErrCrossShard}}
 	case routing.ReasonInvalid:
+		if f.Quarantined {
+			return &explainedError{detail, []error{errQuarantined}}
+		}
 		return invalidOrDenied(refusals.OfTag(f), detail)
 	case routing.ReasonSessionExpired:
 		return &explainedError{withPrefix(ErrSessionExpired.Error(), detail), []error{ErrSessionExpired}}

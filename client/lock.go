@@ -79,8 +79,8 @@ var (
 // arrival, and a release wakes only the next one. The lock is not reentrant.
 //
 // ctx limits the wait, but not how long the lock is held. Once the client has reached its cluster, Options.Timeout does
-// not limit the wait, and Lock also waits through outages. The lock lasts until Unlock, or until it cannot be renewed;
-// see Lock.Context. Client.Close does not release it, but lets it expire.
+// not limit the wait, and Lock also waits through outages and quarantines. The lock lasts until Unlock, or until it
+// cannot be renewed; see Lock.Context. Client.Close does not release it, but lets it expire.
 //
 // If ctx ends just as the caller's turn comes, Lock may still succeed up to a second later. So look at the error, not at
 // ctx, to decide whether to call Unlock. A failure may come up to two seconds after ctx has ended, because Lock first
@@ -119,7 +119,7 @@ func (c *Client) lock(ctx context.Context, spec lockSpec, options []LockOption) 
 			return l, nil
 		}
 		if ctx.Err() == nil && isTransient(err) {
-			err = tick.Sleep(ctx, lockPauses.Jittered(tries, c.options.Rand()))
+			err = c.pauseAfter(ctx, err, tries)
 		}
 	}
 	if unknown, ok := errors.AsType[*UnknownOutcomeError](err); ok {
@@ -127,6 +127,16 @@ func (c *Client) lock(ctx context.Context, spec lockSpec, options []LockOption) 
 		err = unknown.Cause
 	}
 	return nil, fmt.Errorf("lock %q: %w", clip(spec.name), err)
+}
+
+// pauseAfter waits before the next attempt to get a lock. It returns an error if ctx ends first.
+func (c *Client) pauseAfter(ctx context.Context, failure error, tries int) error {
+	err := tick.Sleep(ctx, lockPauses.Jittered(tries, c.options.Rand()))
+	if err != nil && errors.Is(failure, errQuarantined) {
+		// In an outage a request times out and gives the reason. Here each request has failed at once.
+		return interruptedError(err, failure.Error(), failure)
+	}
+	return err
 }
 
 // apply sets the defaults, and then the options.

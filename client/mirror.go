@@ -19,8 +19,8 @@ import (
 // methods are safe for concurrent use.
 //
 // A mirror usually lags by a few milliseconds, so it may not have a write that has just returned. While it cannot reach
-// the cluster, it keeps its keys and lags further; Age tells how far. It never goes back in time, except for the large
-// strings described below.
+// the cluster, or must load a shard that is in quarantine, it keeps its keys and lags further; Age tells how far. It
+// never goes back in time, except for the large strings described below.
 //
 // The keys of one shard always form a consistent snapshot. So Items shows all changes that a transaction has made in a
 // shard, or none. Shards are independent of each other: a mirror may show a transaction in one shard and not yet in

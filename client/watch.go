@@ -142,7 +142,8 @@ const (
 //
 // The cluster keeps recent changes only. If the application does not call Next often enough, or
 // if the node that had kept the changes restarts, the watcher cannot deliver them all. It
-// then sends an EventReset and the current keys.
+// then sends an EventReset and the current keys. For a shard in quarantine, those wait until an
+// operator has ended it.
 type Watcher struct {
 	client *Client
 	spec   watchSpec
@@ -165,7 +166,7 @@ type Watcher struct {
 	unreadyShards int
 	// err is why the watch ended.
 	err error
-	// lastFailure describes how the last stream ended; see failureSuffix.
+	// lastFailure describes the last obstacle of a stream; see failureSuffix.
 	lastFailure string
 
 	watchPosition
@@ -322,7 +323,7 @@ func (w *Watcher) waitReady(ctx context.Context) error {
 	}
 }
 
-// failureSuffix returns a suffix for error messages that says how the last stream ended. It is empty or starts with a
+// failureSuffix returns a suffix for error messages that names the last obstacle of a stream. It is empty or starts with a
 // colon.
 func (w *Watcher) failureSuffix() string {
 	w.mu.Lock()

@@ -289,7 +289,7 @@ func (s *watchStream) recordOtherCluster(isOtherCluster bool) (shouldFail bool) 
 	return shouldFail
 }
 
-// recordFailure records how the stream ended, for the error of a watch that cannot begin.
+// recordFailure records how the stream ended, or why a shard must wait, for the error of a watch that cannot begin.
 func (s *watchStream) recordFailure(target Target, lastMessage *flotillav1.WatchResponse, err error) {
 	reason := ""
 	switch {
@@ -343,6 +343,9 @@ func (s *watchStream) receive(conn *watchConn, target Target) (lastMessage *flot
 		silence.stop()
 		switch response.GetCode() {
 		case flotillav1.Code_OK:
+			if response.GetMessage() != "" {
+				s.recordFailure(target, response, nil)
+			}
 		case flotillav1.Code_INVALID:
 			return response, invalidOrDenied(refusals.OfResponse(response.Refusal, response.Message), response.Message)
 		case flotillav1.Code_INTERNAL:

@@ -73,6 +73,7 @@ type codedError interface {
 	error
 	Code() flotillav1.Code
 	NoSpace() bool
+	Quarantined() bool
 }
 
 // isPermanent reports whether a retry of the request would be refused too.
@@ -91,7 +92,7 @@ func clientErrorResponse(err error) *flotillav1.Response {
 		r.Code = flotillav1.Code_INVALID
 		r.NoSpace = c.NoSpace()
 		if refusals.Of(err) == refusals.Damaged {
-			r.Refusal = refusals.Detail(refusals.Damaged)
+			r.Refusal = &flotillav1.RefusalDetail{Kind: refusals.Damaged, Quarantined: c.Quarantined()}
 		}
 	case c.Code() != flotillav1.Code_UNKNOWN && c.Code() != flotillav1.Code_INTERNAL:
 		r.Code = flotillav1.Code_BUSY

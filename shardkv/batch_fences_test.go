@@ -20,6 +20,7 @@ type invalidRequestError struct{ error }
 
 func (invalidRequestError) Code() flotillav1.Code { return flotillav1.Code_INVALID }
 func (invalidRequestError) NoSpace() bool         { return false }
+func (invalidRequestError) Quarantined() bool     { return false }
 
 // evalContended runs a script that asks for fences from the start.
 func (b *testServer) evalContended(level uint32, keys ...string) {

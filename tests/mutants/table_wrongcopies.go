@@ -24,6 +24,18 @@ func wrongCopyMutants() []*mutant {
 			killers: by("./shardkv/internal/machine", "TestAQuarantineEndsForGood"),
 		},
 		{
+			name:    "quarantine-loaded-by-mirror",
+			breaks:  "a watch waits with the keys of a shard in quarantine",
+			changes: in("shardkv/internal/watches/keys.go", "if history.Quarantined {", "if false {"),
+			killers: by("./tests/virtual", "TestAMirrorOutlastsAQuarantine"),
+		},
+		{
+			name:    "quarantine-ends-waiters",
+			breaks:  "whatever outlasts an outage also outlasts a quarantine",
+			changes: in("client/failure.go", "if f.Quarantined {", "if false {"),
+			killers: by("./tests/virtual", "TestWaitersOutlastAQuarantine"),
+		},
+		{
 			name:    "copy-from-disputed-replica",
 			breaks:  "no replica counts as confirmed while the replicas disagree",
 			changes: in(compare, "return errReplicasDiffer", "return nil"),

@@ -26,6 +26,8 @@ type Answer struct {
 	ReadOnly bool
 	// Damaged is set with CodeInvalid if a part of a value is lost, or if the shard is in quarantine.
 	Damaged bool
+	// Quarantined is set with Damaged in the second case.
+	Quarantined bool
 	// WrongType is set with CodeInvalid if a Redis command would change the key of a virtual etcd.
 	WrongType bool
 	// Undone is set with CodeInvalid if an operation with MustSucceed would fail. Compared then tells the branch.

@@ -23,7 +23,8 @@ func setQuarantined(m *Machine, sh *Shard, isQuarantined bool) {
 
 // RefuseQuarantined returns the answer to a request for keys of a shard in quarantine. Clients do not retry it.
 func RefuseQuarantined(shard shardmap.ShardID) *Answer {
-	return &Answer{Refused: CodeInvalid, Damaged: true, Message: protocol.DamagedPrefix + QuarantineError{shard}.Error() + "; see flotilla status"}
+	message := protocol.DamagedPrefix + QuarantineError{shard}.Error() + "; see flotilla status"
+	return &Answer{Refused: CodeInvalid, Damaged: true, Quarantined: true, Message: message}
 }
 
 // QuarantineError ends work that needs keys of a shard in quarantine.

@@ -55,7 +55,7 @@ func EncodeAnswer(a *machine.Answer, id uint64) *flotillav1.Response {
 	case a.ReadOnly:
 		r.Refusal = refusals.Detail(refusals.ReadOnly)
 	case a.Damaged:
-		r.Refusal = refusals.Detail(refusals.Damaged)
+		r.Refusal = &flotillav1.RefusalDetail{Kind: refusals.Damaged, Quarantined: a.Quarantined}
 	case a.WrongType:
 		r.Refusal = refusals.Detail(refusals.WrongType)
 	}

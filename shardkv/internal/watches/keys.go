@@ -101,7 +101,9 @@ func (w *Watch) reportKeys(ctx context.Context, c *cursor) (sentBytes int, err e
 		return 0, nil
 	}
 	if history.Quarantined {
-		return 0, machine.QuarantineError{Shard: id}
+		// The shard waits, as in an outage. The end of the quarantine changes its ownership, which brings the watch back here.
+		w.pending.waitReason = machine.RefuseQuarantined(id).Message
+		return 0, nil
 	}
 	state, err := machine.ReadGroup(view)
 	if err != nil {

@@ -83,6 +83,8 @@ type message struct {
 	changedCursors []*cursor
 	// bytes is the memory of all events.
 	bytes int
+	// waitReason says why the keys of a shard are not sent yet, for a client that gives up.
+	waitReason string
 }
 
 // New checks a request and returns its watch, or the refusal. The function send may block.
@@ -168,11 +170,11 @@ func (w *Watch) ReportProgress() error {
 func (w *Watch) flush(evenIfEmpty bool) error {
 	betweenCommits := w.reader.BetweenCommits()
 	endsCommit := w.isMidCommit && betweenCommits
-	if len(w.pending.parts) == 0 && !evenIfEmpty && !endsCommit {
+	if len(w.pending.parts) == 0 && w.pending.waitReason == "" && !evenIfEmpty && !endsCommit {
 		return nil
 	}
 	w.isMidCommit = !betweenCommits
-	response := &flotillav1.WatchResponse{Parts: w.pending.parts, Unfinished: w.isMidCommit, LagMs: w.lagMs()}
+	response := &flotillav1.WatchResponse{Parts: w.pending.parts, Unfinished: w.isMidCommit, LagMs: w.lagMs(), Message: w.pending.waitReason}
 	for _, part := range response.Parts {
 		w.source.Counts.Events.Add(uint64(len(part.Events)))
 	}
