@@ -47,6 +47,8 @@ type servers struct {
 	pool ownclient.Pool
 	// clears records the clears at all ports.
 	clears *clearlog.Recorder
+	// served records the orders that end quarantines.
+	served *shardctrler.ServedShards
 	// cursors holds the cursors of SCAN, for the Redis port and for scripts.
 	cursors *cursors.Table
 	resp    *resp.Server
@@ -93,7 +95,8 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	s.usage = n.newUsage()
 	flotillav1.RegisterUsageServer(s.grpc, s.usage)
 	flotillav1.RegisterAccessServer(s.grpc, s.guard)
-	flotillav1.RegisterMigrationServer(s.grpc, shardkv.Migration{Server: n.kv})
+	s.served = shardctrler.NewServedShards(n.ctrl)
+	flotillav1.RegisterMigrationServer(s.grpc, shardkv.Migration{Server: n.kv, RecordServed: s.served.Record})
 	flotillav1.RegisterClosuresServer(s.grpc, n.closures)
 	flotillav1.RegisterLeadersServer(s.grpc, n.announcer)
 	n.kv.RegisterBackup(s.grpc, n.backupSource)
@@ -207,6 +210,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	n.life.run(s.health.Follow)
 	n.life.run(n.closures.Follow)
 	n.life.run(s.clears.Run)
+	n.life.run(s.served.Run)
 	n.life.running.Go(func() {
 		n.damage.Run(ctx, findings.Recipient{Self: n.view.Self, Clock: n.clusterClock, Record: n.ctrl.RecordFindings})
 	})

@@ -14,7 +14,11 @@ import (
 )
 
 // Migration is the Migration service of a node: Server.Pull, and the operator's side of quarantines.
-type Migration struct{ *Server }
+type Migration struct {
+	*Server
+	// RecordServed adds the order of the caller in ctx to the cluster's events, once for each move. ServeShard needs it.
+	RecordServed func(ctx context.Context, shard shardmap.ShardID, move uint64) error
+}
 
 // quarantinedImports returns the moves into the group whose shards are in quarantine.
 func (g *group) quarantinedImports() (quarantined []machine.ImportStatus) {
@@ -48,25 +52,44 @@ func (s Migration) ServeShard(ctx context.Context, q *flotillav1.ServeShardReque
 	case q.GetShard() >= shards:
 		return nil, grpcstatus.Errorf(codes.InvalidArgument, "there is no shard %d", q.GetShard())
 	}
-	owner := uint64(s.owner(shardmap.ShardID(q.GetShard())))
-	release := &flotillav1.PullRequest{ClusterId: s.options.ClusterID(), Group: owner, Shard: q.GetShard(), Want: flotillav1.PullRequest_WANT_RELEASE}
+	shard, move := shardmap.ShardID(q.GetShard()), q.GetServedMove()
+	var err error
+	if move == 0 {
+		move, err = s.releaseAtOwner(ctx, shard)
+	}
+	if move != 0 {
+		err = s.RecordServed(ctx, shard, move)
+	}
+	return new(flotillav1.ServeShardResponse), err
+}
+
+// releaseAtOwner has the leader of a shard's group end its quarantine. It returns PullResponse.ServedMove.
+func (s Migration) releaseAtOwner(ctx context.Context, shard shardmap.ShardID) (move uint64, err error) {
+	owner := uint64(s.owner(shard))
+	release := &flotillav1.PullRequest{ClusterId: s.options.ClusterID(), Group: owner, Shard: uint64(shard), Want: flotillav1.PullRequest_WANT_RELEASE}
 	answer := make(chan *flotillav1.PullResponse, 1)
 	s.options.Pull(release, func(r *flotillav1.PullResponse) { answer <- r })
 	switch r, err := await(ctx, s.Server, answer); {
 	case err != nil:
-		return nil, err
+		return 0, err
 	case r.GetCode() == flotillav1.Code_INVALID:
-		return nil, grpcstatus.Error(codes.FailedPrecondition, r.GetMessage())
+		return 0, grpcstatus.Error(codes.FailedPrecondition, r.GetMessage())
 	case r == nil || r.GetCode() != flotillav1.Code_OK:
-		return nil, grpcstatus.Errorf(codes.Unavailable, "no leader of group %d has confirmed the order: try again", owner)
+		return 0, grpcstatus.Errorf(codes.Unavailable, "no leader of group %d has confirmed the order: try again", owner)
+	default:
+		return r.GetServedMove(), nil
 	}
-	return new(flotillav1.ServeShardResponse), nil
 }
 
 // release carries out WANT_RELEASE. The replica must have applied all committed entries.
 func (p *pullRequest) release() {
 	shard := shardmap.ShardID(p.GetShard())
 	status, _ := p.group.machine.currentMoves().FindImport(shard)
+	served := new(flotillav1.PullResponse)
+	if status.Import.Unequal && !status.Import.Verified {
+		// A repeated order names the move too, because the response to the first one may have been lost.
+		served.ServedMove = uint64(status.Record.Migration)
+	}
 	switch {
 	case status.Record.Quarantined:
 		p.host.ProposeUrgent(p.group.id, machine.EncodeCommand(status.NewEntry(machine.MoveRelease)), func(res multiraft.Result) {
@@ -76,10 +99,10 @@ func (p *pullRequest) release() {
 			}
 			// The entry is refused only if the move has ended, and the quarantine with it.
 			p.server.logger.Warn("an operator has ended the quarantine of a shard", "group", p.group.id, "shard", shard)
-			p.done(new(flotillav1.PullResponse))
+			p.done(served)
 		})
 	case p.group.machine.owned.serves(shard):
-		p.done(new(flotillav1.PullResponse))
+		p.done(served)
 	default:
 		message := fmt.Sprintf("group %d does not have shard %d: see flotilla status", p.group.id, shard)
 		p.done(&flotillav1.PullResponse{Code: flotillav1.Code_INVALID, Message: message})

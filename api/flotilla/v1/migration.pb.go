@@ -216,8 +216,11 @@ func (Ballot_Kind) EnumDescriptor() ([]byte, []int) {
 }
 
 type ServeShardRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Shard         uint64                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Shard uint64                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	// Only nodes set served_move, to pass the order on to the leader of the config group after the quarantine of that
+	// move has ended. The call then only records the event.
+	ServedMove    uint64 `protobuf:"varint,2,opt,name=served_move,json=servedMove,proto3" json:"served_move,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -255,6 +258,13 @@ func (*ServeShardRequest) Descriptor() ([]byte, []int) {
 func (x *ServeShardRequest) GetShard() uint64 {
 	if x != nil {
 		return x.Shard
+	}
+	return 0
+}
+
+func (x *ServeShardRequest) GetServedMove() uint64 {
+	if x != nil {
+		return x.ServedMove
 	}
 	return 0
 }
@@ -531,7 +541,9 @@ type PullResponse struct {
 	// ballot is the response to WANT_BALLOT.
 	Ballot *Ballot `protobuf:"bytes,21,opt,name=ballot,proto3" json:"ballot,omitempty"`
 	// further has the pages that follow this one, in order; see PullRequest.credit_bytes. They have no further pages.
-	Further       []*PullResponse `protobuf:"bytes,22,rep,name=further,proto3" json:"further,omitempty"`
+	Further []*PullResponse `protobuf:"bytes,22,rep,name=further,proto3" json:"further,omitempty"`
+	// For WANT_RELEASE, served_move is the unfinished move whose differing copy is served, or 0 if there is none.
+	ServedMove    uint64 `protobuf:"varint,23,opt,name=served_move,json=servedMove,proto3" json:"served_move,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -725,6 +737,13 @@ func (x *PullResponse) GetFurther() []*PullResponse {
 		return x.Further
 	}
 	return nil
+}
+
+func (x *PullResponse) GetServedMove() uint64 {
+	if x != nil {
+		return x.ServedMove
+	}
+	return 0
 }
 
 // Ballot is what a replica of a move's source says about its copy of the shard at one log index.
@@ -1104,9 +1123,11 @@ var File_flotilla_v1_migration_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\n" +
-	"\x1bflotilla/v1/migration.proto\x12\vflotilla.v1\x1a\x14flotilla/v1/kv.proto\")\n" +
+	"\x1bflotilla/v1/migration.proto\x12\vflotilla.v1\x1a\x14flotilla/v1/kv.proto\"J\n" +
 	"\x11ServeShardRequest\x12\x14\n" +
-	"\x05shard\x18\x01 \x01(\x04R\x05shard\"\x14\n" +
+	"\x05shard\x18\x01 \x01(\x04R\x05shard\x12\x1f\n" +
+	"\vserved_move\x18\x02 \x01(\x04R\n" +
+	"servedMove\"\x14\n" +
 	"\x12ServeShardResponse\"\xc3\x05\n" +
 	"\vPullRequest\x12\x1d\n" +
 	"\n" +
@@ -1141,7 +1162,7 @@ const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\fWANT_BACKLOG\x10\x06\x12\x0f\n" +
 	"\vWANT_BALLOT\x10\a\x12\r\n" +
 	"\tWANT_ECHO\x10\b\x12\x10\n" +
-	"\fWANT_RELEASE\x10\t\"\xd6\x06\n" +
+	"\fWANT_RELEASE\x10\t\"\xf7\x06\n" +
 	"\fPullResponse\x12%\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x11.flotilla.v1.CodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1f\n" +
@@ -1169,7 +1190,9 @@ const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"by_digests\x18\x13 \x01(\bR\tbyDigests\x12\x16\n" +
 	"\x06packed\x18\x14 \x01(\fR\x06packed\x12+\n" +
 	"\x06ballot\x18\x15 \x01(\v2\x13.flotilla.v1.BallotR\x06ballot\x123\n" +
-	"\afurther\x18\x16 \x03(\v2\x19.flotilla.v1.PullResponseR\afurther\"q\n" +
+	"\afurther\x18\x16 \x03(\v2\x19.flotilla.v1.PullResponseR\afurther\x12\x1f\n" +
+	"\vserved_move\x18\x17 \x01(\x04R\n" +
+	"servedMove\"q\n" +
 	"\tAgreement\x12\x19\n" +
 	"\x15AGREEMENT_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11AGREEMENT_PARTIAL\x10\x01\x12\x15\n" +

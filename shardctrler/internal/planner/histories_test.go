@@ -140,7 +140,7 @@ func (w *wideWorld) story() string {
 var undrawnCommands = []string{
 	// They wrap other commands, or place nothing.
 	"Once", "UserOrder", "Set", "PutUser", "DeleteUsers", "SetEnforced", "MissingRights", "NoteRestore", "RecordClears",
-	"NameCertificates", "RecoverUsers", "RememberLocation", "AddFormerUsers",
+	"NameCertificates", "RecoverUsers", "RememberLocation", "AddFormerUsers", "NoteServed",
 	// Nodes report them, not operators.
 	"ReportAbsence", "SetSpeed", "ReportPasses", "ReportDispute", "ReportFindings",
 	// They follow a loss of data; see TestAConfigGroupThatWentBack.

@@ -137,6 +137,9 @@ func (d *draft) apply(c Command) any {
 		return errorOrNil(c.applyTo(d))
 	case AddFormerUsers:
 		return errorOrNil(c.applyTo(d))
+	case NoteServed:
+		c.applyTo(d)
+		return nil
 	case RememberLocation:
 		c.applyTo(d)
 		return nil

@@ -98,6 +98,7 @@ const (
 	tagRememberLocation
 	tagRecoverUsers
 	tagAddFormerUsers
+	tagNoteServed
 )
 
 // These tags identify the body of an operation.
@@ -283,6 +284,8 @@ func (c *codec) command(tag byte, v Command) Command {
 		})
 	case tagRecordClears:
 		return codeFields(v, func(v *RecordClears) { codeList(c, &v.Clears, c.clear) })
+	case tagNoteServed:
+		return codeFields(v, func(v *NoteServed) { c.fields(&v.Shard, &v.Move) })
 	case tagNoteRestore:
 		return codeFields(v, func(v *NoteRestore) { c.reason(&v.Description) })
 	case tagMissingRights:

@@ -92,6 +92,7 @@ func everyCommand() []topology.Command {
 		topology.Set{Name: topology.SettingLeaderZone, Number: 300, Text: "b"},
 		topology.Init{ClusterID: "c", Shards: 1024, Replicas: 3, Groups: 4, First: r, Level: 4, AutoGroups: true},
 		topology.NoteRestore{Description: "backup b"},
+		topology.NoteServed{Shard: 7, Move: 1 << 40},
 		topology.MissingRights{Enforcement: true},
 		topology.UserOrder{User: "ops", Order: topology.OrderMove{Shard: 7, To: 3}},
 		topology.UserOrder{User: "ops", Host: "10.0.0.1", Order: topology.OrderMove{Shard: 7, To: 3}},

@@ -174,6 +174,7 @@
 //	71 RememberLocation digest u; likewise
 //	72 RecoverUsers node u, revision u, enforced b, (name t, rules t, revision u)*, digest of a deleted user u*; likewise
 //	73 AddFormerUsers digest u*; likewise
+//	74 NoteServed   shard u, move u; likewise
 //
 //	registration  random id t, name t, zone t, addr t, gossip t, resp t, http t, version t
 //	protection    (node u, name t)*, (the fields of 23)*

@@ -30,6 +30,8 @@ func drawLevel9(h *history, c Command) Command {
 		return RememberLocation{Digest: uint64(h.intN(8))}
 	case 5:
 		return h.asOrder(AddFormerUsers{Digests: []uint64{shardmap.NameDigest(drawCommonName(h))}})
+	case 6:
+		return h.asOrder(NoteServed{Shard: h.shard(), Move: h.move()})
 	}
 	return c
 }

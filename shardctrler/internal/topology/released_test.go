@@ -42,7 +42,7 @@ var furtherHistories = []struct {
 	{6, drawLevel6, []uint64{0x15f58176deb7e3b9, 0x3ad9cb0dfbac559a, 0x79156b011a0ccfb8}}, // 0.6.0
 	{7, drawLevel7, []uint64{0x63b7f97029210dcf, 0x2bd441a225d53638, 0xa174e2a434fa3ee7}}, // 0.7.0
 	{8, drawLevel8, []uint64{0x2dc61573f5ccfdaf, 0xb7c54510a14ae6ec, 0x72fed8e8d663358f}}, // 0.8.0
-	{9, drawLevel9, []uint64{0xaf493f6ba2c30586, 0xb2c4a00a50f3e0fd, 0x3ef4ba9fba39bb0c}}, // 0.9.0; these may change until it is released
+	{9, drawLevel9, []uint64{0x8b5f712fe653608a, 0x9e5804ff4ce65387, 0x1816f811e0abaa83}}, // 0.9.0; these may change until it is released
 }
 
 // releasedScripts holds the hashes of the scripted histories, as release 0.7.0 computes them unless a row names another.

@@ -91,7 +91,7 @@ var ErrUserChanged = errors.New("the user has just been changed by another call"
 func IsOrder(c Command) bool {
 	switch c.(type) {
 	case Prefer, RemakeShard, OrderMove, CancelMove, AddGroups, RemoveGroup, DrainNode, RemoveNode, RaiseLevel, RecoverGroup, Set,
-		PutUser, DeleteUsers, SetEnforced, NoteRestore, FinishMove, RemakeShards, goalOrder:
+		PutUser, DeleteUsers, SetEnforced, NoteRestore, NoteServed, FinishMove, RemakeShards, goalOrder:
 		return true
 	case PauseMoves, ResumeMoves, CancelAllMoves, MissingRights, AddFormerUsers:
 		return true
