@@ -171,6 +171,42 @@ func TestBackupsOfThisBuildRestoreWithTheLastRelease(t *testing.T) {
 	})
 }
 
+// TestBackupLocationsThroughAnUpgrade makes backups with the current command in a mixed cluster, whose config group is
+// led by each build in turn. A node of 0.8.0 would stop at an entry that remembers a location.
+func TestBackupLocationsThroughAnUpgrade(t *testing.T) {
+	t.Parallel()
+	old, current := releasedBuild(t, releases.Named("0.8.0")), currentBuild(t)
+	c := newCluster(t, []build{old, current, current}, cluster.Shape{Shards: 8, Groups: 2})
+	c.MustRun("put", "greeting", "hello")
+	dir := filepath.Join(t.TempDir(), "backups")
+	empty := func() {
+		if err := os.RemoveAll(dir); err != nil {
+			t.Fatal(err)
+		}
+	}
+	leadConfigGroup := func(node int) {
+		c.waitSuccess("group", "transfer-leader", "1", c.Nodes[node].Name)
+		wait.For(t, "the transfer", func() bool { return c.Leader(1) == node })
+	}
+	for leader := range 2 {
+		leadConfigGroup(leader)
+		for _, server := range c.Servers()[:2] {
+			c.MustRun("backup", "create", dir, "--server", server)
+			empty()
+		}
+	}
+	// The old node must apply all earlier entries before it can lead again.
+	leadConfigGroup(0)
+	c.waitHealthy()
+
+	c.finishAndVerify()
+	c.MustRun("backup", "create", dir)
+	empty()
+	if _, stderr, code := c.Run("backup", "create", dir); code != 1 || !strings.Contains(stderr, "--new-location") {
+		t.Errorf("a backup to the emptied location printed %q and exited with %d, want a refusal", stderr, code)
+	}
+}
+
 // sourceData is the data of a cluster that is backed up.
 type sourceData struct {
 	*testData
