@@ -57,6 +57,15 @@ func TestAQuarantineFinishesWhatWasPromised(t *testing.T) {
 	}
 }
 
+// A client sends a program to the shard that was last the home for its keys, even if it uses no key of that shard.
+func TestAShardInQuarantineCanBeTheHomeOfAProgram(t *testing.T) {
+	x := servedMove(t, protocol.Level9)
+	x.mustApplyStep(x.target, t, MoveDiffers, nil)
+	decide := newDecide(2, part(movedShard))
+	decide.Programs = []ProgramAnswer{programAnswer(movedShard, 7, "done")}
+	wantCode(t, x.target.applyOne(t, epoch, decide), CodeOK)
+}
+
 func TestAQuarantineEndsForGood(t *testing.T) {
 	for _, decision := range []MoveKind{MoveRelease, MoveVerified} {
 		x := servedMove(t, protocol.Level9)

@@ -156,7 +156,8 @@ func (m *Machine) beginStep(b *statestore.Batch, step TxnNumber, lowest uint64, 
 		return p, refusal, nil
 	}
 	for i, sh := range p.shards {
-		if sh.Quarantined {
+		// A part without keys only records the answer of a program, which may use sound shards alone.
+		if sh.Quarantined && parts[i].hasKeys() {
 			return p, RefuseQuarantined(sh.ID), nil
 		}
 		if sh.touchesLockedKey(parts[i].Compares, parts[i].Ops, parts[i].Otherwise) {
@@ -180,7 +181,7 @@ func validateParts(step TxnNumber, parts []TxnPart, programs []ProgramAnswer) st
 			return "the parts of a transaction must be in the order of their shards"
 		}
 		answeredInShard := func(a ProgramAnswer) bool { return a.Shard == p.Shard }
-		if len(p.Compares)+len(p.Ops)+len(p.Otherwise) == 0 && !slices.ContainsFunc(programs, answeredInShard) {
+		if !p.hasKeys() && !slices.ContainsFunc(programs, answeredInShard) {
 			return fmt.Sprintf("the transaction has no keys in shard %d", p.Shard)
 		}
 		for _, ops := range [...][]Op{p.Ops, p.Otherwise} {

@@ -34,6 +34,8 @@ type TxnPart struct {
 	Otherwise []Op
 }
 
+func (p *TxnPart) hasKeys() bool { return len(p.Compares)+len(p.Ops)+len(p.Otherwise) > 0 }
+
 // Verdict is the home group's decision, or the result of the participants' compares. The values match
 // flotillav1.Txn_Verdict.
 type Verdict byte
