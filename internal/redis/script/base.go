@@ -126,7 +126,7 @@ func baseIpairs(c call) int {
 }
 
 func ipairsNext(c call) int {
-	i := c.Get(2).(lua.LNumber) + 1
+	i := lua.LNumber(c.integer(2) + 1)
 	v := c.table(1).RawGet(i)
 	if v == lua.LNil {
 		return 0
@@ -253,7 +253,9 @@ func baseXPCall(c call) int {
 
 // handleError returns what the handler of xpcall makes of an error. As in Lua, it also gets its own errors.
 func (c call) handleError(handler, e lua.LValue) lua.LValue {
-	defer func(depth int) { c.in.pcallDepth = depth }(c.in.pcallDepth)
+	depth, wasHandlingError := c.in.pcallDepth, c.in.isHandlingError
+	defer func() { c.in.pcallDepth, c.in.isHandlingError = depth, wasHandlingError }()
+	c.in.isHandlingError = true
 	for ; c.in.stopReason == "" && c.in.pcallDepth < protectedMax && handler.Type() == lua.LTFunction; c.in.pcallDepth++ {
 		c.results(handler, e)
 		err := protect(c.LState, 1, 1, nil /* onError */)

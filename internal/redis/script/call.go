@@ -123,7 +123,7 @@ func (c call) put(t *lua.LTable, key, value lua.LValue) {
 }
 
 // operators returns the hook that applies Lua's operators on the stack of this call.
-func (c call) operators() *hook { return c.Context().(*hook) }
+func (c call) operators() *hook { return hookOf(c.LState) }
 
 // results pushes the function's return values, and returns their number.
 func (c call) results(values ...lua.LValue) int {

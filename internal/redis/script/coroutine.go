@@ -2,19 +2,20 @@ package script
 
 import (
 	"iter"
+	"unsafe"
 
 	lua "github.com/yuin/gopher-lua"
 )
 
 // The coroutines of gopher-lua lose values and errors. So each of ours is a plain call on a stack of its own, which a Go
-// coroutine suspends.
+// coroutine suspends. So a goroutine must not lock or unlock its thread while it runs a script.
 
 var coroutineLibrary = library{
 	"create": coroutineCreate, "resume": coroutineResume, "running": coroutineRunning, "status": coroutineStatus,
 	"wrap": coroutineWrap, "yield": coroutineYield,
 }
 
-// coroutineBytes estimates the memory of a coroutine, excluding its registers.
+// coroutineBytes estimates the memory of a coroutine, excluding its stack.
 const coroutineBytes = 24 << 10
 
 // coroutine is a coroutine that has not ended. It passes values at the top of its stack.
@@ -103,7 +104,14 @@ func (c call) resume(l *lua.LState, args int) (results int, fault lua.LValue) {
 	}
 	c.XMoveTo(l, args)
 	co.status = "running"
+	hookOf(l).callsBelow = hookOf(c.LState).callsBelow + frameOf(c.LState).Idx
+	hookOf(c.LState).chargeStack()
 	_, hasYielded := co.next()
+	if co.err != nil {
+		// On the stack, the error is visible to measure.
+		l.Push(errorValue(co.err))
+	}
+	hookOf(l).chargeStack()
 	co.status = "suspended"
 	if !hasYielded {
 		delete(in.coroutines, l)
@@ -127,7 +135,7 @@ func coroutineYield(c call) int {
 		c.Error(lua.LString("attempt to yield across metamethod/C-call boundary"), 0)
 	}
 	if !co.yield(struct{}{}) {
-		// The script has ended. No pcall can catch this, because none is among the callers.
+		// Nobody can resume this coroutine any more. No pcall can catch this, because none is among the callers.
 		c.Error(lua.LNil, 0)
 	}
 	return c.GetTop()
@@ -159,9 +167,13 @@ func (in *interpreter) statusOf(l *lua.LState) string {
 	return "dead"
 }
 
-// endCoroutines ends the goroutines of the coroutines that a script has left suspended.
-func (in *interpreter) endCoroutines() {
+// endCoroutines ends the suspended coroutines that a measurement has not reached. Go cannot collect them, because each has a
+// goroutine.
+func (in *interpreter) endCoroutines(m measurement) {
 	for l, co := range in.coroutines {
+		if _, isReachable := m.seen[unsafe.Pointer(l)]; isReachable {
+			continue
+		}
 		if co.stop != nil {
 			co.stop()
 		}

@@ -14,7 +14,14 @@ type hook struct {
 	context.Context
 	in    *interpreter
 	state *lua.LState
+	// callsBelow counts the frames of the coroutines that wait for this one. They share the limit on calls, which thereby
+	// also limits the stacks of their goroutines.
+	callsBelow int
+	// chargedBytes is the largest size of the stack that has been charged.
+	chargedBytes int
 }
+
+func hookOf(l *lua.LState) *hook { return l.Context().(*hook) }
 
 // Done checks the limits and the next instruction, and returns nil. If the script must not go on, it raises a Lua error.
 func (w *hook) Done() <-chan struct{} {
@@ -83,11 +90,25 @@ func (w *hook) fail(text string) { call{LState: w.state}.failAt(0, text) }
 
 // inspectFunctionEntry is called before the first instruction of a function.
 func (w *hook) inspectFunctionEntry(f *frame) {
-	switch {
-	case f.Idx > callsMax || registersOf(w.state).top > registersMax/2:
+	calls, registers := callsMax, registersMax/2
+	if w.in.isHandlingError {
+		// The error may be a stack overflow.
+		calls, registers = calls+calls/8, registers+registers/8
+	}
+	if w.callsBelow+f.Idx > calls || registersOf(w.state).top > registers {
 		w.fail("stack overflow")
-	case f.Fn.Proto.IsVarArg&lua.VarArgNeedsArg != 0:
+	}
+	if f.Fn.Proto.IsVarArg&lua.VarArgNeedsArg != 0 {
 		w.in.countGrowth(32*entryBytes + 16*f.NArgs)
+	}
+	w.chargeStack()
+}
+
+// chargeStack charges what the stack has grown by.
+func (w *hook) chargeStack() {
+	if grown := stackBytes(w.state) - w.chargedBytes; grown > 0 {
+		w.chargedBytes += grown
+		w.in.countGrowth(grown)
 	}
 }
 

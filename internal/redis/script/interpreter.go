@@ -116,7 +116,7 @@ func (in *interpreter) run(s *Script, env *commands.Env, keys, args [][]byte, o 
 	in.reusable = false
 	in.json = defaultJSON
 	in.random.seed(env.Random.Uint32())
-	defer in.endCoroutines()
+	defer in.endCoroutines(measurement{})
 	in.globals.RawSetString("KEYS", in.strings(keys))
 	in.globals.RawSetString("ARGV", in.strings(args))
 

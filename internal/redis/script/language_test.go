@@ -177,6 +177,11 @@ func TestWhatGopherLuaGetsWrong(t *testing.T) {
 		local f = 1 do local f = function() return f end return f() end
 		local t, i = {}, 1 t[i], i = 5, 2 return t
 		return tostring(tonumber('-10', 36))
+		local n = 0 for i = 1, 5000 do for v in coroutine.wrap(function() coroutine.yield(1) end) do n = n + v break end end return n
+		local t = {} for i = 1, 5000 do t[i % 50] = coroutine.wrap(function() coroutine.yield() return i end) t[i % 50]() end return t[7]()
+		local get coroutine.wrap(function() local x = 5 get = function() return x end coroutine.yield() end)() for i = 1, 40 do local s = ('x'):rep(1e6) end return get()
+		local function f() return 1 + f() end return {xpcall(f, function(e) return 'handled ' .. e end)}
+		local f = ipairs({}) return {pcall(f, {1})}
 		local goto = 5 return goto
 		return #setmetatable({1}, {__len = function() return 9 end})
 		return type(setmetatable({}, {__concat = function(a, b) return b end}) .. 1)

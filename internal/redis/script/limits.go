@@ -66,6 +66,8 @@ type limits struct {
 	speculativeCalls int
 	// pcallDepth is the number of active pcalls.
 	pcallDepth int
+	// isHandlingError is true while the handler of an xpcall runs.
+	isHandlingError bool
 	// stopReason is the reason why the script must stop, or "" if it may continue.
 	stopReason string
 }
@@ -196,13 +198,15 @@ func (in *interpreter) countCall() {
 // measure finds out how much memory the script holds, and ends it if that is too much.
 func (in *interpreter) measure() {
 	m := measurement{seen: make(map[unsafe.Pointer]struct{})}
-	m.addStack(in.state)
-	for l := range in.coroutines {
-		m.add(l)
-		m.addStack(l)
+	m.add(in.state)
+	for l, co := range in.coroutines {
+		if co.status != "suspended" {
+			m.add(l)
+		}
 	}
 	m.add(in.globals)
 	m.run()
+	in.endCoroutines(m)
 	in.liveBytes = m.bytes
 	in.grownBytes = 0
 	in.stepsToCheck -= len(m.seen)
@@ -224,12 +228,16 @@ func (m *measurement) markSeen(p unsafe.Pointer) bool {
 	return len(m.seen) > before
 }
 
-func (m *measurement) addStack(l *lua.LState) {
-	r := registersOf(l)
-	m.bytes += 16 * cap(r.array)
-	for _, v := range r.array[:r.top] {
-		m.add(v)
+// frameBytes estimates the memory of a call frame.
+const frameBytes = 96
+
+// stackBytes returns the memory of the registers and the frames of a coroutine.
+func stackBytes(l *lua.LState) int {
+	bytes := 16 * cap(registersOf(l).array)
+	if f := frameOf(l); f != nil {
+		bytes += frameBytes * f.Idx
 	}
+	return bytes
 }
 
 func (m *measurement) add(v lua.LValue) {
@@ -249,9 +257,8 @@ func (m *measurement) add(v lua.LValue) {
 	case *lua.LUserData:
 		m.bytes += 64
 	case *lua.LState:
-		// The stack of a coroutine stays allocated after its end.
 		if m.markSeen(unsafe.Pointer(v)) {
-			m.bytes += coroutineBytes
+			m.queue = append(m.queue, v)
 		}
 	}
 }
@@ -272,6 +279,15 @@ func (m *measurement) run() {
 			m.bytes += 64 + 64*len(v.Upvalues)
 			for _, u := range v.Upvalues {
 				m.add(u.Value())
+			}
+		case *lua.LState:
+			m.bytes += coroutineBytes + stackBytes(v)
+			r := registersOf(v)
+			for _, value := range r.array[:r.top] {
+				m.add(value)
+			}
+			for f := frameOf(v); f != nil; f = f.Parent {
+				m.add(f.Fn)
 			}
 		}
 	}

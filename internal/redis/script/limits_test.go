@@ -100,6 +100,7 @@ var runawayScripts = lines(`
 	for i = 1, 1e9 do redis.log(3, ('x'):rep(1000)) end
 	local function f(s) return (s:gsub('.', f)) end return f('x')
 	local function f(a, b) table.sort({1, 2}, f) end f()
+	local function f(d) return d == 0 or setmetatable({}, {__index = function(t, n) return n == 0 and coroutine.wrap(f)(d - 1) or t[n - 1] end})[3900] end return f(60)
 	local function f() return load(f) end return f()
 	local function f() for k in f do end end f()
 	local t = setmetatable({}, {}) getmetatable(t).__concat = function(a, b) return a .. b end return t .. t
@@ -138,6 +139,8 @@ func TestMemoryIsLimited(t *testing.T) {
 		local t = {} for i = 1, 1e9 do t[i] = ('x'):rep(1e5) .. i end
 		local t = {} for i = 1, 1e9 do t[i] = coroutine.create(function() end) end
 		local t = {} for i = 1, 1e9 do t[i] = {} t[i][1000000] = 1 end
+		local function f(n, ...) if n == 0 then coroutine.yield() else f(n - 1, ...) end end local t = {} for i = 1, 100 do t[i] = coroutine.wrap(f) t[i](14, unpack({}, 1, 7000)) end
+		local function f(n, ...) if n > 0 then f(n - 1, ...) end end local t = {} for i = 1, 100 do t[i] = coroutine.wrap(f) t[i](14, unpack({}, 1, 7000)) end
 		local function keep(n, ...) return keep(n + 1, ('x'):rep(1e6) .. n, ...) end keep(1)
 		local f = function() return 1 end for i = 1, 1e9 do local g, s = f, ('x'):rep(1e6) .. i f = function() return g, s end end`) {
 		if r := db.eval(Options{Time: wait.Deadline}, s, nil, nil); !strings.Contains(r.Text, "not enough memory") {

@@ -233,7 +233,7 @@ func (m *RestorePoint) Find(ctx context.Context, repo *repository.Repository, st
 	return name, p, nil
 }
 
-// Rebuild reconstructs the cluster's data in a temporary directory, and passes it to the function use. It shows the
+// Rebuild reconstructs the cluster's data in a temporary file, and passes it to the function use. It shows the
 // progress on out.
 func (m *RestorePoint) Rebuild(ctx context.Context, repo *repository.Repository, name string, p *backup.Plan, out io.Writer, use func(*backup.RebuiltCluster) error) error {
 	// A wrong directory must not get the advice to restore an earlier time.

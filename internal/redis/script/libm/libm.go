@@ -51,8 +51,8 @@ const (
 	log10EHigh = 0x1.bcb7b1526e50ep-2
 )
 
-// isOrdinary reports whether x is far enough from zero and infinity to have its full precision.
-func isOrdinary(x float64) bool { return 0x1p-1021 < math.Abs(x) && math.Abs(x) < 0x1p1023 }
+// isOrdinary reports whether x is finite, and far enough from zero to have its full precision.
+func isOrdinary(x float64) bool { return 0x1p-1021 < math.Abs(x) && !math.IsInf(x, 0) }
 
 // wide is the sum of two numbers, of which hi is that sum rounded to a float64. This is known as double-double arithmetic.
 type wide struct{ hi, lo float64 }

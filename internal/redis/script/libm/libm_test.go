@@ -47,7 +47,7 @@ func TestLikeTheCLibraryOfRedis(t *testing.T) {
 }
 
 func TestExactResults(t *testing.T) {
-	for n := -300; n <= 300; n++ {
+	for n := -300; n <= 308; n++ {
 		power, _ := strconv.ParseFloat(fmt.Sprint("1e", n), 64)
 		// 1e23 lies exactly between two numbers.
 		if got := Pow(10, float64(n)); got != power && n != 23 {
