@@ -192,7 +192,7 @@ func decodeNode(owner *Key, id uint64, body []byte) *node {
 	r := reader{rest: body[1:]}
 	isInner := body[0] == innerNode
 	if isInner {
-		n.children = make([]child, 0, r.childrenLeft())
+		n.children = make([]child, 0, r.childrenLeft()+1)
 	} else {
 		itemCount := 0
 		eachItem(r.rest, func([]byte) { itemCount++ })

@@ -28,8 +28,9 @@ func (c *Change) Splice() (offset, cutBytes int, newBytes []byte, ok bool) {
 	return offset, len(oldRest) - suffixBytes, newBytes, isShorter || len(newBytes) < len(c.Body)/2
 }
 
-// compareBytes is the chunk size in which values are compared.
-const compareBytes = 1 << 10
+// compareBytes is the chunk size in which values are compared. It must be well below the size of a page, because the
+// last chunk is compared byte by byte.
+const compareBytes = 64
 
 func commonPrefixLen(a, b []byte) (n int) {
 	limit := min(len(a), len(b))

@@ -58,6 +58,7 @@ func (p treePath) exists() bool {
 
 // descend extends a path from n down to a leaf. The function pick chooses a child or element of each node.
 func (t *tree) descend(path treePath, n *node, pick func(*node) int) treePath {
+	path = slices.Grow(path, max(usualLevels-len(path), 0))
 	for {
 		i := pick(n)
 		path = append(path, pathStep{n, i})
@@ -71,6 +72,9 @@ func (t *tree) descend(path treePath, n *node, pick func(*node) int) treePath {
 		n = t.pages.open(n.children[i].number)
 	}
 }
+
+// usualLevels is the depth of a tree with a million elements.
+const usualLevels = 4
 
 // LevelsMax bounds the depth of a tree. Only a damaged tree can reach it.
 const LevelsMax = 16

@@ -1,10 +1,13 @@
 package commands
 
 import (
+	"bytes"
 	"fmt"
 	"maps"
 	"strconv"
 	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
 // fill runs a command with the numbers 1 to n as extra arguments, 1000 of them per call. The words in prefixWords, such
@@ -61,6 +64,27 @@ func BenchmarkRemoveMany(b *testing.B) {
 				local.stored = maps.Clone(original)
 				b.StartTimer()
 				local.do(words(line)...)
+			}
+		})
+	}
+}
+
+// BenchmarkLoadHash measures an HSET of 1,000 new fields. In the larger hash, each field changes a page of its own.
+func BenchmarkLoadHash(b *testing.B) {
+	const format = " field:%[1]d value:%[1]d"
+	for _, fields := range []int{8_000, 80_000, 800_000} {
+		b.Run(strconv.Itoa(fields), func(b *testing.B) {
+			local := newLocal()
+			local.runProgram(loadLine("hset", format, 0, fields))
+			args := bytes.Fields([]byte(loadLine("hset", format, fields, 1000)))
+			for b.Loop() {
+				space := keyspace.New(local, 1 /* now */)
+				Run(&Env{Space: space}, args)
+				changes, _ := space.Take()
+				for i := range changes {
+					changes[i].Splice()
+				}
+				b.ReportMetric(float64(len(changes)), "pages/op")
 			}
 		})
 	}
