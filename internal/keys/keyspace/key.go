@@ -65,6 +65,8 @@ type state struct {
 	expires          int64
 	// body is the encoded value. After a change to Key.value, it is stale until the program ends.
 	body []byte
+	// ownsBody is true if nothing else refers to body, so that it may change in place; see overwriteBody.
+	ownsBody bool
 }
 
 // changeKind is what a program has done to a key.
@@ -224,6 +226,12 @@ func (k *Key) Bytes() []byte {
 	case k.body == nil:
 		return []byte{}
 	}
+	return k.shareBody()
+}
+
+// shareBody returns the body for a caller that may retain it.
+func (k *Key) shareBody() []byte {
+	k.ownsBody = false
 	return k.body
 }
 
@@ -352,6 +360,8 @@ func (k *Key) undo() {
 
 // pendingChange returns what the program has done to the key so far.
 func (k *Key) pendingChange() (c Change, ok bool) {
+	// The change refers to the body, and so does stateBefore in the next program.
+	k.ownsBody = false
 	if k.changeKind == written && k.value != nil {
 		if k.value.isGone() {
 			k.state = state{}

@@ -1,6 +1,8 @@
 package keyspace
 
 import (
+	"bytes"
+
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
 )
@@ -88,8 +90,10 @@ func (t *largeString) read(from, to int) []byte {
 		if t.shouldStop() {
 			break
 		}
-		if page := t.page(s.Page).pageBody(); s.From < len(page) {
-			copy(rest[:s.To-s.From], page[s.From:])
+		page := t.page(s.Page)
+		page.load()
+		if s.From < len(page.body) {
+			copy(rest[:s.To-s.From], page.body[s.From:])
 		}
 		rest = rest[s.To-s.From:]
 	}
@@ -102,20 +106,50 @@ func (t *largeString) write(offset int, part []byte) {
 	t.head.Bytes = max(t.head.Bytes, offset+len(part))
 	t.cachedBytes = nil
 	for s := range t.head.PageParts(offset, offset+len(part)) {
-		page := t.page(s.Page)
-		if n := s.To - s.From; n == t.head.PageBytes {
-			page.setPage(largestring.Trim(part[:n]))
-		} else if old := page.pageBody(); len(old) > 0 || len(largestring.Trim(part[:n])) > 0 {
-			page.setPage(largestring.Overwrite(old, s.From, part[:n]))
+		n := s.To - s.From
+		if n == t.head.PageBytes {
+			t.page(s.Page).setPage(largestring.Trim(part[:n]))
+		} else {
+			t.page(s.Page).overwritePage(s.From, part[:n])
 		}
-		part = part[s.To-s.From:]
+		part = part[n:]
 	}
+}
+
+// overwritePage changes a part of a string's page.
+func (k *Key) overwritePage(offset int, part []byte) {
+	k.load()
+	if len(k.body) == 0 {
+		if len(largestring.Trim(part)) == 0 {
+			return
+		}
+		k.setPage(nil)
+	}
+	k.overwriteBody(offset, part)
+	k.body = largestring.Trim(k.body)
+}
+
+// overwriteBody writes part at an offset of the body, and pads a shorter body with zeros. It copies the body only if that
+// is shared. A copy for each write would take a transaction of a few thousand SETBIT or APPEND over the work limit.
+func (k *Key) overwriteBody(offset int, part []byte) {
+	k.markChanged(written)
+	addedBytes := max(offset+len(part)-len(k.body), 0)
+	if k.ownsBody {
+		k.body = append(k.body, make([]byte, addedBytes)...)
+	} else {
+		sharedBody := k.body
+		k.body = make([]byte, len(sharedBody)+addedBytes)
+		k.space.workBytes += copy(k.body, sharedBody)
+		k.ownsBody = true
+	}
+	copy(k.body[offset:], part)
+	k.space.workBytes += max(addedBytes, len(part))
 }
 
 // pageBody returns the content of a string's page. A page of zeros is not stored, so its content is empty.
 func (k *Key) pageBody() []byte {
 	k.load()
-	return k.body
+	return k.shareBody()
 }
 
 func (k *Key) setPage(body []byte) {
@@ -181,6 +215,11 @@ func (k *Key) Part(from, to int) []byte {
 	if k.InPages() {
 		return k.largeString().part(from, to)
 	}
+	if k.ownsBody {
+		// Sharing even one byte would make the next write copy the whole string.
+		k.space.workBytes += to - from
+		return bytes.Clone(k.body[from:to])
+	}
 	return k.Bytes()[from:to]
 }
 
@@ -194,9 +233,9 @@ func (k *Key) Overwrite(offset int, part []byte) {
 	case k.mayBeLarge(size):
 		k.makeLargeString(k.Bytes()).write(offset, part)
 	default:
-		value := make([]byte, size)
-		copy(value, k.Bytes())
-		copy(value[offset:], part)
-		k.SetBytes(value, k.Expires())
+		if !k.Exists() {
+			k.SetBytes(nil, 0)
+		}
+		k.overwriteBody(offset, part)
 	}
 }

@@ -52,57 +52,30 @@ func runBitField(c *Call) {
 	if sizeNeeded > k.Size() {
 		k.Overwrite(sizeNeeded-1, []byte{0})
 	}
-	w := bitWindow{key: k}
 	results := c.newReplyList()
 	for _, op := range ops {
 		result := reply.Null()
-		if n, ok := op.run(w.load(&op)); ok {
+		if n, ok := op.runOn(k); ok {
 			result = reply.Int(n)
 		}
 		if !results.add(result) {
 			break
 		}
 	}
-	w.store()
 	c.answer(results.array())
 }
 
-// bitWindow buffers the part of a string on which BITFIELD is working. If the string has pages, the window covers only
-// the bytes of one operation. Otherwise it covers the whole string.
-type bitWindow struct {
-	key *keyspace.Key
-	// offset is the window's byte offset in the string.
-	offset int
-	// original holds the window's bytes as they were loaded, and bytes holds them with the changes.
-	original []byte
-	bytes    []byte
-}
-
-// load moves the window over the bits of op, and returns its bytes, which stop at the end of the string. It makes
-// op.bitOffset relative to the window.
-func (w *bitWindow) load(op *bitFieldOp) []byte {
+// runOn is like run, for the string of a key. It reads and writes only the bytes of the integer.
+func (op bitFieldOp) runOn(k *keyspace.Key) (result int64, ok bool) {
 	from := op.bitOffset / 8
-	to := min((op.bitOffset+op.bits+7)/8, w.key.Size())
-	if from < w.offset || to > w.offset+len(w.bytes) {
-		w.store()
-		w.offset = 0
-		if w.key.InPages() {
-			w.offset = from
-		} else {
-			to = w.key.Size()
-		}
-		w.original = w.key.Part(w.offset, to)
-		w.bytes = bytes.Clone(w.original)
+	original := k.Part(from, (op.bitOffset+op.bits+7)/8)
+	part := bytes.Clone(original)
+	op.bitOffset -= 8 * from
+	result, ok = op.run(part)
+	if !bytes.Equal(original, part) {
+		k.Overwrite(from, part)
 	}
-	op.bitOffset -= 8 * w.offset
-	return w.bytes
-}
-
-// store writes the window back if it has changed.
-func (w *bitWindow) store() {
-	if !bytes.Equal(w.original, w.bytes) {
-		w.key.Overwrite(w.offset, w.bytes)
-	}
+	return result, ok
 }
 
 // bitFieldOps parses the operations of BITFIELD. The result size is the length in bytes that the string must have

@@ -3,11 +3,13 @@ package commands
 import (
 	"bytes"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
 )
 
 // These tests check that the cost of a command follows its job, and not the size of the value.
@@ -48,4 +50,63 @@ func loadLine(command, format string, first, n int) string {
 		line = fmt.Appendf(line, format, first+i)
 	}
 	return string(line)
+}
+
+func TestATransactionCopiesAStringOnce(t *testing.T) {
+	const writes, writeBytesMax = 5000, 512
+	for _, size := range []int{200_000, 1_000_000} {
+		for _, format := range []string{"setbit k %d 1", "append k %d", "setrange k %d y", "bitfield k incrby u8 #%d 1"} {
+			local := newLocal()
+			local.do("set", "k", strings.Repeat("x", size))
+			var lines []string
+			for i := range writes {
+				lines = append(lines, fmt.Sprintf(format, 33*i))
+			}
+			// The string is read once, and copied once.
+			if _, space := local.runProgram(lines...); space.Memory() > 2*size+writes*writeBytesMax {
+				t.Errorf("%d times %q on %d bytes cost %d bytes", writes, format, size, space.Memory())
+			}
+		}
+	}
+}
+
+// A string changes in place. That must not reach its stored value, its copies, or the replies of earlier commands.
+func TestWritesInPlaceSpareEarlierResults(t *testing.T) {
+	script := []string{"setrange k 0 A", "get k", "setrange k 1 B", "getrange k 0 3", "setrange k 2 C", "copy k copy",
+		"setrange k 3 D", "setrange copy 4 E", "get k", "get copy"}
+	for _, hasPages := range []bool{false, true} {
+		if hasPages {
+			t.Cleanup(keyspace.SmallPages(6 /* inlineBytes */, 64 /* nodeBytes */))
+		}
+		together, apart := newLocal(), newLocal()
+		together.do("set", "k", "abcdefghij")
+		apart.do("set", "k", "abcdefghij")
+		stored := make(map[*keyspace.Stored]string)
+		for _, s := range together.stored {
+			stored[&s] = string(s.Body)
+		}
+		replies, _ := together.runProgram(script...)
+		for i, line := range script {
+			if got, want := redistest.EncodeReply(replies[i], false /* resp3 */), apart.do(words(line)...); got != want {
+				t.Errorf("with pages %v: command %d, %s, replies %q, want %q", hasPages, i, line, got, want)
+			}
+		}
+		for s, body := range stored {
+			if string(s.Body) != body {
+				t.Errorf("with pages %v: the stored value %q became %q", hasPages, body, s.Body)
+			}
+		}
+	}
+}
+
+func TestUndoDropsWritesInPlace(t *testing.T) {
+	space := keyspace.New(newLocal(), 1 /* now */)
+	k := space.Key([]byte("k"))
+	k.Overwrite(0, []byte("kept"))
+	changes, _ := space.Take()
+	k.Overwrite(0, []byte("lost"))
+	space.Undo()
+	if string(k.Bytes()) != "kept" || string(changes[0].Body) != "kept" {
+		t.Errorf("the key has %q, and the earlier change %q", k.Bytes(), changes[0].Body)
+	}
 }
