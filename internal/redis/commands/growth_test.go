@@ -3,6 +3,7 @@ package commands
 import (
 	"bytes"
 	"fmt"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -108,5 +109,31 @@ func TestUndoDropsWritesInPlace(t *testing.T) {
 	space.Undo()
 	if string(k.Bytes()) != "kept" || string(changes[0].Body) != "kept" {
 		t.Errorf("the key has %q, and the earlier change %q", k.Bytes(), changes[0].Body)
+	}
+}
+
+func TestSDiffReadsLittleOfALargeSet(t *testing.T) {
+	local := newLocal()
+	local.fill(30_000, "", "sadd", "large")
+	local.do("sadd", "small", "7", "new", "29999")
+	replies, space := local.runProgram("sdiff small large")
+	if got, read := redistest.EncodeReply(replies[0], false /* resp3 */), len(space.Reads()); got != "*1\r\n$3\r\nnew\r\n" || read > 10 {
+		t.Errorf("SDIFF replies %q, and has read %d keys and pages", got, read)
+	}
+}
+
+func TestZDiffVisitsSmallInputsOnce(t *testing.T) {
+	const members, inputs = 5000, 500
+	local := newLocal()
+	local.fill(members, "1", "zadd", "large")
+	line := fmt.Sprintf("zdiffstore result %d large", 1+inputs)
+	for i := range inputs {
+		name := strconv.Itoa(1 + i)
+		local.do("zadd", name, "1", name)
+		line += " " + name
+	}
+	_, space := local.runProgram(line)
+	if got := local.do("zcard", "result"); got != ":4500\r\n" || space.Memory() > 512*(members+inputs) {
+		t.Errorf("the result has %q members, and has cost %d bytes", got, space.Memory())
 	}
 }

@@ -108,8 +108,18 @@ func subtract(space *keyspace.Space, sets []*keyspace.Set) (members [][]byte) {
 		remaining[string(m)] = struct{}{}
 	}
 	for _, s := range sets[1:] {
-		s.Each(func(m []byte) bool {
-			delete(remaining, string(m))
+		// Visit the smaller set, so that a few members can be checked against millions without reading those.
+		if s.Len() <= sets[0].Len() {
+			s.Each(func(m []byte) bool {
+				delete(remaining, string(m))
+				return true
+			})
+			continue
+		}
+		sets[0].Each(func(m []byte) bool {
+			if s.Has(m) {
+				delete(remaining, string(m))
+			}
 			return true
 		})
 	}

@@ -228,16 +228,35 @@ func zinter(space *keyspace.Space, inputs []zinput, o zalgebraOptions) *zmembers
 	return intersection
 }
 
+// zdiff collects the members of the inputs that are smaller than the first, and searches the others. Searching many small
+// inputs for each member would take quadratic time.
 func zdiff(space *keyspace.Space, inputs []zinput) *zmembers {
-	difference := new(zmembers)
-	inputs[0].each(space, func(member []byte, score float64) bool {
-		for _, in := range inputs[1:] {
-			space.Work(16)
-			if _, exists := in.score(member); exists {
+	var largeInputs []zinput
+	excluded := make(map[string]bool)
+	defer func() { space.Frees(mapEntryBytes * len(excluded)) }()
+	for _, in := range inputs[1:] {
+		if in.len() >= inputs[0].len() {
+			largeInputs = append(largeInputs, in)
+			continue
+		}
+		in.each(space, func(member []byte, _ float64) bool {
+			if excluded[string(member)] {
 				return true
 			}
+			excluded[string(member)] = true
+			return space.MayBuild(mapEntryBytes)
+		})
+	}
+	difference := new(zmembers)
+	inputs[0].each(space, func(member []byte, score float64) bool {
+		hasMember := func(in zinput) bool {
+			space.Work(16)
+			_, exists := in.score(member)
+			return exists
 		}
-		difference.add(member, score)
+		if !excluded[string(member)] && !slices.ContainsFunc(largeInputs, hasMember) {
+			difference.add(member, score)
+		}
 		return true
 	})
 	return difference
