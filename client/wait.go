@@ -37,6 +37,21 @@ func (c *Client) runOrWait(ctx context.Context, op Op, keyPositions []int, timeo
 	if r, err := c.runWithGrace(ctx, op); err != nil || !r.IsNull() {
 		return r, err
 	}
+	// Without a timeout the channel stays nil, and never fires.
+	var timedOut <-chan time.Time
+	if timeout > 0 {
+		timedOut = time.After(timeout)
+	}
+	places, leave := c.waitPlaces.join(c.database, op.wire.GetRun())
+	defer leave()
+	select {
+	case places <- struct{}{}:
+		defer func() { <-places }()
+	case <-timedOut:
+		return Reply{reply.Null()}, nil
+	case <-ctx.Done():
+		return Reply{}, waitInterrupted(ctx)
+	}
 	waitCtx, stop := context.WithCancel(ctx)
 	var watches sync.WaitGroup
 	defer watches.Wait()
@@ -45,11 +60,6 @@ func (c *Client) runOrWait(ctx context.Context, op Op, keyPositions []int, timeo
 	changed := make(chan error, 1)
 	for _, position := range keyPositions {
 		watches.Go(func() { c.followKey(waitCtx, string(op.wire.GetRun().Args[position]), changed, &isPolling) })
-	}
-	// Without a timeout the channel stays nil, and never fires.
-	var timedOut <-chan time.Time
-	if timeout > 0 {
-		timedOut = time.After(timeout)
 	}
 	for {
 		select {

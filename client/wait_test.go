@@ -3,6 +3,9 @@ package client
 import (
 	"context"
 	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -102,4 +105,93 @@ func TestAWaitThatEndsLosesNoElement(t *testing.T) {
 			f.withLock(func() { f.intercept = nil })
 		}
 	})
+}
+
+// Each watcher runs its command after each change of the key. So only a few of a pool of workers may watch.
+func TestFewRivalsWatch(t *testing.T) {
+	const workers = 3 * rivalsMax
+	key := keyOf(0, "queue")
+	for _, test := range []struct {
+		name        string
+		call        func(ctx context.Context, c *Client, worker int) (Reply, error)
+		wantWatches int
+	}{
+		{"pops", func(ctx context.Context, c *Client, _ int) (Reply, error) { return c.Do(ctx, "BLPOP", key, 0) }, rivalsMax},
+		{"pops of different keys", func(ctx context.Context, c *Client, worker int) (Reply, error) {
+			return c.Do(ctx, "BLPOP", keyOf(0, fmt.Sprint("queue", worker%2)), 0)
+		}, 2 * rivalsMax},
+		{"consumers", func(ctx context.Context, c *Client, worker int) (Reply, error) {
+			return c.Do(ctx, "XREADGROUP", "GROUP", "g", worker, "BLOCK", 0, "STREAMS", "stream", ">")
+		}, rivalsMax},
+		{"readers", func(ctx context.Context, c *Client, _ int) (Reply, error) {
+			return c.Do(ctx, "XREAD", "BLOCK", 0, "STREAMS", "stream", 0)
+		}, workers},
+	} {
+		loopback.Virtual(t, func(t *testing.T) {
+			c, watches := withIdleWatches(t)
+			ctx, cancel := context.WithCancel(t.Context())
+			if _, err := c.Do(ctx, "XGROUP", "CREATE", "stream", "g", 0, "MKSTREAM"); err != nil {
+				t.Fatal(err)
+			}
+			var running sync.WaitGroup
+			for worker := range workers {
+				running.Go(func() {
+					if _, err := test.call(ctx, c, worker); !errors.Is(err, context.Canceled) {
+						t.Errorf("%s: a call has ended with %v", test.name, err)
+					}
+				})
+			}
+			time.Sleep(time.Second)
+			if got := int(watches.Load()); got != test.wantWatches {
+				t.Errorf("%s: %d calls watch, want %d", test.name, got, test.wantWatches)
+			}
+			cancel()
+			running.Wait()
+			if n := len(c.waitPlaces.byCommand); n > 0 {
+				t.Errorf("%s: %d commands are left behind", test.name, n)
+			}
+		})
+	}
+}
+
+func TestRivalsWithoutAPlace(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		c, _ := withIdleWatches(t)
+		key := keyOf(0, "queue")
+		watchersCtx, cancel := context.WithCancel(t.Context())
+		var running sync.WaitGroup
+		for range rivalsMax {
+			running.Go(func() { c.Do(watchersCtx, "BLPOP", key, 3) })
+		}
+		time.Sleep(time.Second)
+		if _, err := c.Do(contextWithTimeout(t, time.Second/2), "BLPOP", key, 3); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("after its deadline: %v", err)
+		}
+		running.Go(func() {
+			if r, err := c.Do(t.Context(), "BLPOP", key, 3); err != nil || r.IsNull() {
+				t.Errorf("after the watchers have left: %v, %v", r, err)
+			}
+		})
+		time.Sleep(time.Second / 2)
+		// The watchers do not hear of this element.
+		if _, err := c.List(key).PushRight(t.Context(), []byte("job")); err != nil {
+			t.Error(err)
+		}
+		cancel()
+		running.Wait()
+	})
+}
+
+// withIdleWatches returns a client whose watches begin, and report no change. It counts them.
+func withIdleWatches(t *testing.T) (*Client, *atomic.Int64) {
+	f, watches := newFakeCluster(t, 1), new(atomic.Int64)
+	f.withLock(func() {
+		f.watch = func(_ uint64, q *flotillav1.WatchRequest, stream watchSender) error {
+			watches.Add(1)
+			sendParts(stream, watchPart(partBegin, q.Shards[0].Shard, 0, 5))
+			<-stream.Context().Done()
+			return nil
+		}
+	})
+	return f.client(Options{}), watches
 }
