@@ -118,10 +118,13 @@ func parseLine(line string) (c Change, stored string, err error) {
 
 func splitWords(line string) (words []string, err error) {
 	for ; line != ""; line = strings.TrimLeft(line, Blanks) {
-		word := line[:strings.IndexAny(line+" ", Blanks)]
 		if line[0] != '"' {
-			words = append(words, word)
-			line = line[len(word):]
+			end := strings.IndexAny(line, Blanks)
+			if end < 0 {
+				end = len(line)
+			}
+			words = append(words, line[:end])
+			line = line[end:]
 			continue
 		}
 		quoted, err := strconv.QuotedPrefix(line)
@@ -130,7 +133,7 @@ func splitWords(line string) (words []string, err error) {
 		if err != nil || hasTrailingText {
 			return nil, fmt.Errorf("word %d begins with a quotation mark, but is not a quoted string", len(words)+1)
 		}
-		word, _ = strconv.Unquote(quoted) // QuotedPrefix has validated it.
+		word, _ := strconv.Unquote(quoted) // QuotedPrefix has validated it.
 		words = append(words, word)
 	}
 	return words, nil

@@ -72,3 +72,14 @@ func TestALineWithOnlyLimitsKeepsTheRights(t *testing.T) {
 		t.Errorf("got %v, %v; want only the limit", changes, err)
 	}
 }
+
+// A copy of the rest of the line for each word would take quadratic time.
+func TestWordsAreSplitWithoutCopies(t *testing.T) {
+	const count = 5000
+	line := strings.Repeat("~a ", count-1) + "~z"
+	var words []string
+	allocations := testing.AllocsPerRun(1, func() { words, _ = splitWords(line) })
+	if len(words) != count || words[count-1] != "~z" || allocations > 50 {
+		t.Errorf("got %d words with %v allocations", len(words), allocations)
+	}
+}
