@@ -182,7 +182,7 @@ func (g *generator) number(depth int) expression {
 	case choice == 3:
 		return g.unary("#", g.expression(pick(g, kindString, kindList, kindObject), depth))
 	case choice == 4:
-		return g.binary(g.operand(kindNumber, depth), "^", literal(pick(g, "2", "3", "0.5", "0")))
+		return g.binary(g.operand(kindNumber, depth), "^", literal(pick(g, "2", "4", "0.5", "0")))
 	case choice == 5:
 		return prefix("select('#', " + g.list(1, depth) + ")")
 	}

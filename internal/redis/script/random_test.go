@@ -46,7 +46,15 @@ func (j judge) run(source string) (got, want string) {
 }
 
 func (j judge) runProgram(program string) (got, want string) {
-	return j.run(prelude + program + "return table.concat(log, ' ')")
+	return withAnyCompileError(j.run(prelude + program + "return table.concat(log, ' ')"))
+}
+
+// withAnyCompileError lets a source with several mistakes fail for any of them. Redis checks its limits while it parses.
+func withAnyCompileError(got, want string) (string, string) {
+	if strings.Contains(got, "Error compiling") && strings.Contains(want, "has more than") {
+		return want, want
+	}
+	return got, want
 }
 
 // compile returns the errors of compiling a source.
@@ -121,10 +129,7 @@ func TestRandomMistakesLikeRedis(t *testing.T) {
 		at := random.IntN(len(program) - 3)
 		return program[:at] + insertions[random.IntN(len(insertions))] + program[at+random.IntN(3):]
 	}, func(source string) (got, want string) {
-		got, want = j.compile(source)
-		if got != "ok" && strings.Contains(want, "has more than") {
-			return want, want // Redis checks its limits while it parses, so it has not reached the mistake.
-		}
+		got, want = withAnyCompileError(j.compile(source))
 		return stringInError.ReplaceAllString(got, ""), stringInError.ReplaceAllString(want, "")
 	})
 }

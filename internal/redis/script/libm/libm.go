@@ -12,8 +12,8 @@ func Pow(x, y float64) float64 {
 	rough := math.Pow(x, y)
 	isExactInteger := y >= 0 && y == math.Trunc(y) && x == math.Trunc(x) && math.Abs(rough) < 1<<53
 	switch {
-	case math.IsNaN(rough) && !math.IsNaN(x) && !math.IsNaN(y):
-		// C returns the same NaN as an invalid division. A script can see its sign.
+	case math.IsNaN(rough):
+		// C returns the operand that is NaN, or else the NaN of an invalid division. A script can see its sign.
 		return (x - x) / (y - y)
 	case isExactInteger, y == 2, y == 0.5, y == -1, !isOrdinary(rough), !isOrdinary(x), math.Abs(x) == 1:
 		return rough
