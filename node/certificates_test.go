@@ -84,10 +84,16 @@ func TestNoRuleOpensDefaultToACertificateWithoutAUser(t *testing.T) {
 		for _, rules := range []string{"-flushdb", "reset on nopass ~* &* +@all"} {
 			s.change(setUser("default", rules))
 			for _, addr := range addrs {
-				s.expect(s.redis(addr, s.certOf("stranger")), "SET k v", "NOAUTH", "AUTH default anything", "WRONGPASS")
+				for _, name := range []string{"stranger", "default"} {
+					s.expect(s.redis(addr, s.certOf(name)), "SET k v", "NOAUTH", "AUTH default anything", "WRONGPASS")
+				}
 			}
 		}
 		s.change(setUser("default", ">secret"))
+		_, err := v1.NewAccessClient(s.dial(n, s.certOf("default"))).GetUsers(t.Context(), new(v1.GetUsersRequest))
+		if status.Code(err) != codes.PermissionDenied {
+			t.Errorf("a certificate called default gets %v without the password, want a refusal", err)
+		}
 		s.expect(s.redis(n.Addresses().RESP, s.certOf("stranger")), "AUTH secret", "OK", "SET k v", "OK")
 	})
 }

@@ -117,7 +117,7 @@ func TestKeepDeletesNothingBesideADamagedRecord(t *testing.T) {
 		}))
 		time.Sleep(time.Minute)
 
-		const advice = "The latest time can be restored. To go on, delete "
+		const advice = "The latest time can be restored, so you may delete "
 		expectAll(t, c.expect("backup create --keep 10s "+dir, exitFailed, advice), "is saved", "records/"+damaged)
 		archive := c.startJob("backup archive --keep 10s " + dir)
 		archive.await("--keep deletes nothing")

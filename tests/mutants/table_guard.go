@@ -43,7 +43,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-gives-rights-to-certificate-named-default",
 			breaks:  "the name default in a certificate gives no rights by itself",
-			changes: in("internal/keys/access/table.go", "u != nil && u.Revision != 0 {", "u != nil {"),
+			changes: in("internal/keys/access/table.go", "if name == Default && t.IsDefaultGuarded() {", "if false {"),
 			killers: by(guard, "TestCallsAllowedForEachKindOfCaller"),
 		},
 		{
@@ -337,7 +337,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-client-record-accepts-certificate-named-default",
 			breaks:  "the list of recent clients shows that a certificate named default will be refused",
-			changes: in("node/internal/guard/clients.go", "(u.Revision == 0 || isRedisDefault)", "isRedisDefault"),
+			changes: in("node/internal/guard/clients.go", "t.UserOfCommonName(string(c.Name))", "t.User(string(c.Name))"),
 			killers: by(guard, "TestVerdictsOnClients"),
 		},
 		{

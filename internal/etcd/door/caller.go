@@ -105,8 +105,7 @@ func (s *Server) userOf(t *access.Table, c *caller) *access.User {
 	switch {
 	case u == nil || !u.On:
 	case c.byCertificate:
-		// A certificate with the name "default" is accepted only if an operator has configured that user.
-		isAuthenticated = u.Revision != 0
+		isAuthenticated = t.UserOfCommonName(c.user) != nil
 	case s.options.Passwords.AreRequiredFor(u), !u.NoPass:
 		isAuthenticated = !c.isAnonymous && s.options.Passwords.Accepts(t, u, c.password)
 	default:

@@ -47,16 +47,20 @@ func (t *Table) User(name string) *User {
 // Stored is like User, but returns the user's configured rights even while they are suspended.
 func (t *Table) Stored(name string) *User { return t.byName[name] }
 
-// UserOfCertificate returns the user that a certificate names, or nil. The certificate may be nil. One with the name
-// "default" has a user only after an operator has configured that user.
+// UserOfCertificate returns the user that a certificate names, or nil. The certificate may be nil.
 func (t *Table) UserOfCertificate(certificate *x509.Certificate) *User {
 	if certificate == nil {
 		return nil
 	}
-	if u := t.User(certificate.Subject.CommonName); u != nil && u.Revision != 0 {
-		return u
+	return t.UserOfCommonName(certificate.Subject.CommonName)
+}
+
+// UserOfCommonName is like UserOfCertificate, for the certificate's common name.
+func (t *Table) UserOfCommonName(name string) *User {
+	if name == Default && t.IsDefaultGuarded() {
+		return nil
 	}
-	return nil
+	return t.User(name)
 }
 
 // IsNodeName reports whether a node has registered this common name.
@@ -96,8 +100,9 @@ func (t *Table) Accepts(u *User, p Password) bool {
 	return u.NoPass && (u.Name != Default || !t.Enforced || !t.IsDefaultGuarded())
 }
 
-// IsDefaultGuarded reports whether enforcing rights overrides the rule nopass of Default. That user starts with the rule,
-// so it does not show what an operator wants. Below feature level 9, any change of the user ends this protection.
+// IsDefaultGuarded reports whether no certificate becomes Default by its common name, nor by the rule nopass if rights are
+// enforced. That user exists with that rule from the start, so neither shows what an operator wants. Below feature level 9,
+// any change of the user ends this protection.
 func (t *Table) IsDefaultGuarded() bool {
 	return len(t.nodeNames) > 0 || t.Stored(Default).Revision == 0
 }

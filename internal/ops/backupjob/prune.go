@@ -51,7 +51,7 @@ func damageAdvice(repo *repository.Repository, l backup.Listing) string {
 		files += fmt.Sprintf(", and the %d other damaged records that flotilla backup list names", more)
 	}
 	if n := len(l.Records); n > 0 && l.CheckLatest(l.Records[n-1].ClusterID) == nil {
-		return "The latest time can be restored. To go on, delete " + files
+		return "The latest time can be restored, so you may delete " + files
 	}
 	return "Run flotilla backup create, and then delete " + files
 }

@@ -193,18 +193,14 @@ func (c *client) toWire() *flotillav1.SeenClient {
 
 // problemOf returns the reason why a client would be refused if rights were enforced, or "" if it would be admitted.
 func problemOf(t *access.Table, c *flotillav1.SeenClient) string {
-	u := t.User(string(c.Name))
-	defaultUser := t.User(access.Default)
-	isRedisDefault := c.Door == portRedis && u == defaultUser
-	// isDefaultsOwn is true for a certificate with the common name of that user; see Table.UserOfCertificate.
-	isDefaultsOwn := isRedisDefault && u.Revision != 0
-	if u != nil && (u.Revision == 0 || isRedisDefault) {
+	u, defaultUser := t.UserOfCommonName(string(c.Name)), t.User(access.Default)
+	if c.Door == portRedis && u == defaultUser {
 		u = nil
 	}
 	switch {
 	case c.MayBeNode && t.IsNodeName(string(c.Name)):
 		return ""
-	case u == nil && c.Door == portRedis && defaultUser.On && defaultUser.NoPass && (!t.IsDefaultGuarded() || isDefaultsOwn):
+	case u == nil && c.Door == portRedis && defaultUser.On && defaultUser.NoPass && !t.IsDefaultGuarded():
 		return ""
 	case u == nil && c.Door == portRedis:
 		return fmt.Sprintf("it gives no password, and there is no user %q for its certificate", c.Name)

@@ -101,6 +101,10 @@ func TestAnOpenDefaultHoldsUpTheUpgradeAlthoughRightsAreEnforced(t *testing.T) {
 	if all := w.ClientsWithoutUser(); len(all) != 1 || string(all[0].Name) != "cache" {
 		t.Errorf("the upgrade would lock out %v, want only cache", all)
 	}
+	w.call(callFrom(userCert("default")), v1.Cluster_GetStatus_FullMethodName, nil)
+	if all := w.ClientsWithoutUser(); len(all) != 2 {
+		t.Errorf("the upgrade would lock out %v, want a certificate called default too", all)
+	}
 }
 
 func TestTheRecordOfClientsIsBounded(t *testing.T) {

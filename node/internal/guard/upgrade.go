@@ -15,8 +15,9 @@ func (g *Guard) ClientsWithoutUser() (all []*flotillav1.SeenClient) {
 		return nil
 	}
 	t := g.options.Users.Table()
-	// If rights are enforced, the gRPC port already refuses certificates without a user.
-	seen := slices.DeleteFunc(g.clients.snapshot().Clients, func(c client) bool { return t.Enforced && c.Door != portRedis })
+	// If rights are enforced, the gRPC port already refuses certificates that name no user.
+	isRefused := func(c client) bool { return t.Enforced && c.Door != portRedis && t.UserOfCommonName(c.Name) == nil }
+	seen := slices.DeleteFunc(g.clients.snapshot().Clients, isRefused)
 	seen = append(seen, g.lenient.snapshot().Clients...)
 	slices.SortFunc(seen, func(a, b client) int { return b.Last.Compare(a.Last) })
 	// The leader collects the lists of all nodes, so a certificate is listed only with its latest host.
@@ -42,7 +43,7 @@ func (g *Guard) isServedWithoutUser(t *access.Table, c client) bool {
 	if !g.options.HasTLS {
 		return c.Name == "" && g.options.RedisPasswords.Protect(t.User(access.Default))
 	}
-	if u := t.User(c.Name); u != nil && u.Revision != 0 {
+	if c.Name != access.Default && t.User(c.Name) != nil {
 		return false
 	}
 	return c.Door != portRedis || g.options.RedisPasswords.Accepts(t, t.User(access.Default), access.Password{})
