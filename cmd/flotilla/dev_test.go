@@ -52,7 +52,7 @@ func TestDevRefusesTheFilesOfOthers(t *testing.T) {
 
 func TestOnlyCommandsThatRunNodesAreServers(t *testing.T) {
 	for line, want := range map[string]bool{"dev --load": true, "start": true, "dev start node2": false, "dev add": false} {
-		if isServer(commandPath(strings.Fields(line))) != want {
+		if isServer(topCommand(strings.Fields(line))) != want {
 			t.Errorf("isServer(%q) is %v", line, !want)
 		}
 	}

@@ -32,8 +32,8 @@ func main() {
 		finish                   = func() {}
 	)
 	args := os.Args[1:]
-	command := commandPath(args)
-	if command == "flotilla start" {
+	command := topCommand(args)
+	if command == "start" {
 		// People send this signal to reload a service. A service manager would take the exit for intended, and not restart it.
 		signal.Ignore(syscall.SIGHUP)
 	}
@@ -56,14 +56,15 @@ func main() {
 	os.Exit(exitStatus(code))
 }
 
-// commandPath returns the command that a command line names, such as "flotilla start", or "".
-func commandPath(args []string) string {
-	c, _, err := newRootCommand().Find(args)
-	if err != nil {
+// topCommand returns the name of the command on a command line, such as "start". It returns "" for a subcommand.
+func topCommand(args []string) string {
+	root := newRootCommand()
+	c, _, err := root.Find(args)
+	if err != nil || c.Parent() != root {
 		return ""
 	}
-	return c.CommandPath()
+	return c.Name()
 }
 
 // isServer reports whether a command runs nodes.
-func isServer(command string) bool { return command == "flotilla start" || command == "flotilla dev" }
+func isServer(command string) bool { return command == "start" || command == "dev" }

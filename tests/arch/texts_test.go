@@ -34,7 +34,6 @@ var otherTextMatches = map[string][]string{
 		"internal/ops/admin/probe.go:probeTLS",
 		"internal/ops/bundle/redact.go:dataStart",
 		"internal/ops/importer/survey.go:refusesAccess",
-		"internal/redis/script/script.go:parseFault",
 		"node/internal/security/trust.go:findMismatch",
 		"raft/statestore/internal/pebblefiles/texts.go:failedFile",
 		"raft/statestore/internal/pebblefiles/texts.go:failedFileIn",
@@ -58,7 +57,6 @@ var otherTextMatches = map[string][]string{
 	},
 	"the text is a command, a header, a format string or a part of a file": {
 		"cmd/flotilla/internal/cli/guess.go:withArguments",
-		"cmd/flotilla/main.go:isServer",
 		"internal/base/disk/format.go:readFormat",
 		"internal/base/disk/names.go:ReadContents",
 		"internal/base/phrase/numbers.go:beforeNode",

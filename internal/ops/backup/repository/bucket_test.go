@@ -17,8 +17,9 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
 // s3Server is an in-memory S3 server with one bucket, named "safe". Tests configure it to imitate various real
@@ -151,7 +152,7 @@ func (s *s3Server) mustOpen(t *testing.T) *Repository {
 // inVirtualTime runs a subtest with a server of its own, in which pauses take no time.
 func inVirtualTime(t *testing.T, name string, test func(*testing.T, *s3Server)) {
 	t.Run(name, func(t *testing.T) {
-		synctest.Test(t, func(t *testing.T) { test(t, startS3(t)) })
+		bubble.Test(t, func(t *testing.T) { test(t, startS3(t)) })
 	})
 }
 
