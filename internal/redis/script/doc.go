@@ -36,7 +36,7 @@
 //   - If a table has nils between its elements, its length may differ. Lua allows any index that is followed by a nil.
 //   - string.dump is an error. Nothing is collected before a script ends, so weak tables keep their entries.
 //   - An error in an expression of several lines may name another of its lines.
-//   - The last digit of a trigonometric function may differ, as it does between C libraries.
+//   - The last digit of a trigonometric function may differ, as it does between C libraries. So may, rarely, that of a power.
 //   - Settings of cjson last until the script ends, not until the server restarts.
 //   - A script may use 64 MiB of memory, run for 30 seconds, and have 16 MiB in one string. Both size limits grow with
 //     the largest value that the script is given.

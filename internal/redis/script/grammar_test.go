@@ -8,7 +8,8 @@ import (
 )
 
 // A random program logs values, and returns the log. It does nothing that Lua leaves open: it takes the length only of
-// tables without holes, and depends neither on the order of keys nor on addresses.
+// tables without holes, and depends neither on the order of keys nor on addresses. Nor does it take roots, whose last digit
+// depends on the C library, or log the sign of a zero, which depends on the order of a function's constants.
 
 // prelude defines the helpers of all programs. T ends a program that runs for long, S keeps a string short, and O makes
 // an object whose metamethods log their calls.
@@ -16,7 +17,7 @@ const prelude = `local log, fuel = {}, 150
 local function T() fuel = fuel - 1 if fuel < 0 then error('no fuel', 0) end end
 local function S(v) return type(v) == 'string' and v:sub(1, 6) or v end
 local function show(v, depth)
-	if type(v) == 'number' then return string.format('%.17g', v) elseif type(v) == 'string' then return "'" .. v .. "'" end
+	if type(v) == 'number' then return string.format('%.17g', v + 0) elseif type(v) == 'string' then return "'" .. v .. "'" end
 	if type(v) == 'boolean' then return tostring(v) elseif type(v) ~= 'table' or depth == 0 then return type(v) end
 	local parts = {}
 	for key, value in next, v do parts[#parts + 1] = show(key, 0) .. '=' .. show(value, depth - 1) end
@@ -182,7 +183,7 @@ func (g *generator) number(depth int) expression {
 	case choice == 3:
 		return g.unary("#", g.expression(pick(g, kindString, kindList, kindObject), depth))
 	case choice == 4:
-		return g.binary(g.operand(kindNumber, depth), "^", literal(pick(g, "2", "4", "0.5", "0")))
+		return g.binary(g.operand(kindNumber, depth), "^", literal(pick(g, "2", "4", "1", "0")))
 	case choice == 5:
 		return prefix("select('#', " + g.list(1, depth) + ")")
 	}
