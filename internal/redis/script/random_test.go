@@ -51,7 +51,8 @@ func (j judge) runProgram(program string) (got, want string) {
 
 // withAnyCompileError lets a source with several mistakes fail for any of them. Redis checks its limits while it parses.
 func withAnyCompileError(got, want string) (string, string) {
-	if strings.Contains(got, "Error compiling") && strings.Contains(want, "has more than") {
+	isLimit := strings.Contains(want, "has more than") || strings.Contains(want, "too complex")
+	if isLimit && strings.Contains(got, "Error compiling") {
 		return want, want
 	}
 	return got, want

@@ -33,6 +33,15 @@ func (p *parser) advance() {
 	p.token = p.lexer.next()
 }
 
+// lookAhead returns the kind of the token after the next one. As in Lua, the next token then counts as part of that
+// token's line, so a line break between them makes no call ambiguous.
+func (p *parser) lookAhead() tokenKind {
+	ahead := p.lexer
+	second := ahead.next()
+	p.token.line = second.line
+	return second.kind
+}
+
 // accept consumes the next token if it has the given kind.
 func (p *parser) accept(kind tokenKind) bool {
 	if p.token.kind != kind {

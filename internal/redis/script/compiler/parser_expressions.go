@@ -172,12 +172,12 @@ func (p *parser) table() ast.Expr {
 
 func (p *parser) tableField() *ast.Field {
 	field := new(ast.Field)
-	switch ahead := p.lexer; {
+	switch {
 	case p.accept("["):
 		field.Key = p.expression()
 		p.expect("]")
 		p.expect("=")
-	case p.token.kind == tokenName && ahead.next().kind == "=":
+	case p.token.kind == tokenName && p.lookAhead() == "=":
 		field.Key = at(p.token.line, &ast.StringExpr{Value: p.token.text})
 		p.advance()
 		p.advance()
