@@ -45,6 +45,8 @@ type clients struct {
 	depth int
 	// keysEach is the number of keys in an MGET or MSET of a plainClient. If it is 0, the commands are GET and SET.
 	keysEach int
+	// script is what a plainClient evaluates for a random key, instead of any other command.
+	script string
 	// workload is the flag of that name of the transactor.
 	workload string
 }
@@ -109,9 +111,12 @@ func (c clients) connect(ctx context.Context, target *testCluster, m mix) (sende
 			conn := redis.NewClient(&redis.Options{Addr: target.nodes.RESP(i % len(target.servers)), Protocol: 2, PoolSize: 1, MaxRetries: -1,
 				DialTimeout: requestTimeout, ReadTimeout: requestTimeout})
 			opened = append(opened, conn)
-			if c.keysEach > 0 {
+			switch {
+			case c.script != "":
+				senders = append(senders, c.scriptSender(conn))
+			case c.keysEach > 0:
 				senders = append(senders, c.multiKeySender(conn, m))
-			} else {
+			default:
 				senders = append(senders, redisSender(conn, m, c.depth))
 			}
 		}

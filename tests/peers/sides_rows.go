@@ -91,6 +91,14 @@ func gainRows() []sideRow {
 	return rows
 }
 
+const (
+	checksumScript = `local value, sum = redis.call('get', KEYS[1]), 0
+		for i = 1, #value do sum = (sum * 31 + value:byte(i)) % 65521 end
+		return sum`
+	replaceScript = `if redis.call('get', KEYS[1]) == ARGV[1] then return 0 end
+		return redis.call('set', KEYS[1], ARGV[1])`
+)
+
 // transactionRows returns the rows that compare the transactions of the baseline with those of the new build.
 func transactionRows() []sideRow {
 	const callers = 64
@@ -107,7 +115,12 @@ func transactionRows() []sideRow {
 	goRow := func(name, requests, workload string, count, callersEach int) sideRow {
 		return row(name, requests, clients{kind: transactorClient, count: count, callersEach: callersEach, workload: workload}, onlyWrites)
 	}
+	scriptRow := func(name, requests, script string, m mix) sideRow {
+		return row(name, requests, clients{kind: plainClient, count: callers, depth: 1, script: script}, m)
+	}
 	return []sideRow{
+		scriptRow("eval-loop", "EVAL with a GET and a loop over its bytes", checksumScript, onlyReads),
+		scriptRow("eval-set", "EVAL with a GET and a SET", replaceScript, onlyWrites),
 		redisRow("mget10", onlyReads, 10, callers, 1),
 		redisRow("mget100", onlyReads, 100, callers, 1),
 		redisRow("mget10-lone", onlyReads, 10, 1, 1),

@@ -43,6 +43,15 @@ func (c clients) multiKeySender(r redis.Cmdable, m mix) sender {
 	}
 }
 
+// scriptSender sends EVAL with a random key and a value.
+func (c clients) scriptSender(r redis.Cmdable) sender {
+	values := newValues(transactionKeys.valueBytes)
+	return func(ctx context.Context) (int, error) {
+		key := keyName(rand.IntN(transactionKeys.count))
+		return countReplies([]redis.Cmder{r.Eval(ctx, c.script, []string{key}, values.next())})
+	}
+}
+
 // countReplies returns what a sender returns for the given commands.
 func countReplies(commands []redis.Cmder) (succeeded int, _ error) {
 	for _, command := range commands {
