@@ -21,16 +21,11 @@ func failedNodeTraits(c *rawClient) string {
 	}
 	counts := regexp.MustCompile(`cluster_(state|slots_ok|slots_fail|known_nodes|size):\w+`)
 	traits = append(traits, counts.FindAllString(c.do("cluster", "info"), -1)...)
-	for _, shard := range strings.Split(c.do("cluster", "shards"), bulkOf("slots"))[1:] {
-		if strings.Contains(shard, bulkOf("health")+bulkOf("fail")) && strings.HasPrefix(shard, "*0\r\n") {
-			traits = append(traits, "a failed shard without slots")
-		}
-	}
 	return strings.Join(traits, ", ")
 }
 
 const wantedFailedNodeTraits = "master,fail, -, disconnected, cluster_state:ok, cluster_slots_ok:16384, cluster_slots_fail:0, " +
-	"cluster_known_nodes:3, cluster_size:2, a failed shard without slots"
+	"cluster_known_nodes:3, cluster_size:2"
 
 // Nchan stops waiting for a node only if CLUSTER NODES lists it with the flag fail.
 func TestADeadNodeIsListedAsFailed(t *testing.T) {
@@ -41,6 +36,9 @@ func TestADeadNodeIsListedAsFailed(t *testing.T) {
 	wait.For(t, "the node has lost its slots", func() bool { return !strings.Contains(c.do("cluster", "slots"), bulkOf("n3")) })
 	if got := failedNodeTraits(c); got != wantedFailedNodeTraits {
 		t.Errorf("got  %s\nwant %s", got, wantedFailedNodeTraits)
+	}
+	if shards := c.do("cluster", "shards"); !strings.HasPrefix(shards, "*2\r\n") || strings.Contains(shards, bulkOf("n3")) {
+		t.Errorf("CLUSTER SHARDS returns %q, want only the two live nodes", shards)
 	}
 	_, last, _ := strings.Cut(c.do("sentinel", "sentinels", "mymaster"), bulkOf("n3"))
 	if want := bulkOf("flags") + bulkOf("s_down,sentinel,disconnected"); !strings.HasSuffix(last, want) {

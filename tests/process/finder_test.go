@@ -234,9 +234,7 @@ func advertisedBy(ctx context.Context, options *redis.Options) (nodes []string, 
 		return nil, "", err
 	}
 	for _, s := range shards {
-		if n := s.Nodes[0]; n.Health == "online" {
-			nodes = append(nodes, net.JoinHostPort(n.IP, fmt.Sprint(n.Port)))
-		}
+		nodes = append(nodes, net.JoinHostPort(s.Nodes[0].IP, fmt.Sprint(s.Nodes[0].Port)))
 	}
 	slices.Sort(nodes)
 	addr, err := client.Do(ctx, "SENTINEL", "get-master-addr-by-name", "mymaster").StringSlice()

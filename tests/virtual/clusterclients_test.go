@@ -144,7 +144,7 @@ func TestSizesAddUpAfterARestart(t *testing.T) {
 		checkSums := func(when string, wantListed int) {
 			t.Helper()
 			for i := range c.Nodes {
-				sum, listed := 0, onlineShards(s.mustDo(s.finderConn(i), "CLUSTER SHARDS"))
+				sum, listed := 0, s.mustDo(s.finderConn(i), "CLUSTER SHARDS").([]any)
 				for j, n := range c.Nodes {
 					if strings.Contains(fmt.Sprint(listed), n.Host) {
 						sum += s.mustDo(s.finderConn(j), "DBSIZE").(int)

@@ -106,7 +106,7 @@ func TestLongNodesThatDoNotPingEachOther(t *testing.T) {
 		checkAdvertised := func(want int) func() error {
 			return func() error {
 				shards, err := finder.do("CLUSTER", "SHARDS")
-				if all := onlineShards(shards); len(all) != want {
+				if all, _ := shards.([]any); len(all) != want {
 					return fmt.Errorf("the finder port names %d nodes, not %d: %v", len(all), want, err)
 				}
 				return nil

@@ -103,14 +103,8 @@ func (s *scenario) finderConn(node int) *conn {
 func (s *scenario) waitAdvertised() {
 	for i := range nodes {
 		c := s.finderConn(i)
-		wait.For(s.t, "all nodes take clients", func() bool { return len(onlineShards(s.mustDo(c, "CLUSTER SHARDS"))) == nodes })
+		wait.For(s.t, "all nodes take clients", func() bool { return len(s.mustDo(c, "CLUSTER SHARDS").([]any)) == nodes })
 	}
-}
-
-// onlineShards returns the elements of a reply to CLUSTER SHARDS whose node takes clients.
-func onlineShards(reply any) []any {
-	all, _ := reply.([]any)
-	return slices.DeleteFunc(all, func(shard any) bool { return !strings.Contains(fmt.Sprint(shard), "health online") })
 }
 
 // masterReportedBy returns the master that node reports to Sentinel clients.

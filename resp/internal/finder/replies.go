@@ -23,7 +23,9 @@ func (r *Roster) Slots() reply.Reply {
 	return list
 }
 
-// Shards returns the reply to CLUSTER SHARDS. usesTLS is true if the client uses TLS.
+// Shards returns the reply to CLUSTER SHARDS. usesTLS is true if the client uses TLS. A node that takes no clients is left
+// out. In a shard of its own it would look like a master without a successor, and go-redis would then refuse all commands
+// that go to each master.
 func (r *Roster) Shards(usesTLS bool) reply.Reply {
 	list := reply.Array()
 	bounds := make([][]reply.Reply, len(r.nodes))
@@ -32,11 +34,10 @@ func (r *Roster) Shards(usesTLS bool) reply.Reply {
 	}
 	for i := range r.nodes {
 		listed := &r.nodes[i]
-		health := "online"
 		if !listed.takesClients() {
-			health = "fail"
+			continue
 		}
-		node := textMap("id", listed.runID, "ip", listed.host, "endpoint", listed.host, "role", "master", "health", health)
+		node := textMap("id", listed.runID, "ip", listed.host, "endpoint", listed.host, "role", "master", "health", "online")
 		port := reply.Int(int64(listed.finderPort()))
 		node.Elems = append(node.Elems, reply.Text("replication-offset"), reply.Int(0), reply.Text("port"), port)
 		if usesTLS {
