@@ -26,7 +26,7 @@ func scriptMutants() []*mutant {
 			name:    "lua-break-shares-upvalues",
 			breaks:  "a closure keeps its locals after a break",
 			changes: in("internal/redis/script/compiler/statements.go", "f.closeUpvalues(f.loop.firstLocal)", "f.closeUpvalues(len(f.locals))"),
-			killers: by("./internal/redis/script", "TestRandomProgramsLikeRedis"),
+			killers: by("./internal/redis/script", "TestClosuresOutliveTheirScopeLikeRedis"),
 		},
 		{
 			name:    "trial-goes-on-after-a-write",

@@ -208,6 +208,22 @@ func TestWhatGopherLuaGetsWrong(t *testing.T) {
 		local x = 1.05 return string.format('%.17g %.17g %.17g %.17g', x ^ 30, math.pow(x, -7.5), 10 ^ 50, 27 ^ (1 / 3))`)...)
 }
 
+// Later locals reuse the registers of a scope. Random programs seldom call a closure after that.
+func TestClosuresOutliveTheirScopeLikeRedis(t *testing.T) {
+	var scripts []string
+	for _, scope := range []string{
+		"do # end", "if ARGV then # end", "if not ARGV then else # end", "(function() # return end)()",
+		"while true do # break end", "while not f do # end", "while true do do # if f then break end end end",
+		"repeat # break until false", "repeat # until v", "repeat # if f then break end until not v",
+		"for i = 1, 2 do # break end", "for i = 1, 2 do # end", "for k in pairs({1}) do # break end", "for k in pairs({1}) do # end",
+		"while true do # while true do break end v = 'changed' break end",
+	} {
+		scope = strings.Replace(scope, "#", "local v = 'kept' f = function() return v end", 1)
+		scripts = append(scripts, "local f; "+scope+" local a, b, c, d, e, g, h = 1, 2, 3, 4, 5, 6, 7 return f()")
+	}
+	likeRedis(t, scripts...)
+}
+
 func TestResultsLikeRedis(t *testing.T) {
 	likeRedis(t, lines(`
 		return 1
