@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
 // transferFactor limits the wait for a large transfer to this multiple of the timeout.

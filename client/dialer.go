@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/reach"
+	"github.com/flotilla-kv/flotilla/internal/network/reach"
 )
 
 // These are the kinds of connections that a client has to a node.

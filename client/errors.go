@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/client/routing"
 	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
+	"github.com/flotilla-kv/flotilla/internal/routing"
 )
 
 // Errors that a caller can act on. Match them with errors.Is.

@@ -6,9 +6,9 @@ import (
 	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/client/routing"
 	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
-	"github.com/flotilla-kv/flotilla/internal/base/refusals"
+	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
+	"github.com/flotilla-kv/flotilla/internal/routing"
 )
 
 // explainedError is an error that wraps other errors but has its own text, because joining their texts would be repetitive.

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/client/routing"
+	"github.com/flotilla-kv/flotilla/internal/routing"
 )
 
 // TestErrorsSayEachFactOnce compares whole error texts. An error matches sentinel errors such as ErrBusy, but its text

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/frame"
-	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
+	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 

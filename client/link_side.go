@@ -8,8 +8,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
+	"github.com/flotilla-kv/flotilla/internal/flow/admit"
 )
 
 // A node admits the messages of a connection one after another. So a link opens up to two more connections, called side

@@ -15,7 +15,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
-	"github.com/flotilla-kv/flotilla/internal/keys/leaders"
+	"github.com/flotilla-kv/flotilla/internal/protocol/leaders"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )

@@ -8,9 +8,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/keys/lockqueue"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // A lock is a queue with one key, called a place, for each holder or waiter. Package lockqueue defines the format. A

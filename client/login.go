@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
-	"github.com/flotilla-kv/flotilla/internal/base/reach"
+	"github.com/flotilla-kv/flotilla/internal/network/reach"
+	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
 // passwordBytesMax keeps the metadata of a call within what gRPC accepts.

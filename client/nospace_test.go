@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/client/routing"
+	"github.com/flotilla-kv/flotilla/internal/routing"
 )
 
 // A write to a full group fails with ErrNoSpace. If an earlier attempt may have had an effect, its outcome is also

@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/client/routing"
+	"github.com/flotilla-kv/flotilla/internal/routing"
 )
 
 // A call with its request and response takes more than a kilobyte. Small calls can share one request, called a frame.

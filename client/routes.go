@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/client/routing"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/routing"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )

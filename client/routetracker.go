@@ -7,11 +7,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/client/routing"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
-	"github.com/flotilla-kv/flotilla/internal/keys/leaders"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol/leaders"
+	"github.com/flotilla-kv/flotilla/internal/routing"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/reach"
+	"github.com/flotilla-kv/flotilla/internal/network/reach"
 )
 
 // WatchDialer is the interface with which a Dialer supports watches. It exists for nodes, and applications do not need it.

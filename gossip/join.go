@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
-	"github.com/flotilla-kv/flotilla/internal/base/hosts"
+	"github.com/flotilla-kv/flotilla/internal/network/hosts"
 )
 
 const (

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/hosts"
+	"github.com/flotilla-kv/flotilla/internal/network/hosts"
 	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )

@@ -4,8 +4,8 @@ import (
 	"context"
 	"net"
 
-	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/network/tlsfiles"
 	"github.com/flotilla-kv/flotilla/node/internal/guard"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler"

@@ -4,10 +4,10 @@ import (
 	"context"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearlog"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearwire"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/node/internal/clock"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )

@@ -4,8 +4,8 @@ import (
 	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/concern"
-	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
+	"github.com/flotilla-kv/flotilla/internal/storage/disk"
 	"github.com/flotilla-kv/flotilla/node/internal/findings"
 	"github.com/flotilla-kv/flotilla/node/internal/neighbours"
 	"github.com/flotilla-kv/flotilla/node/internal/vitals"

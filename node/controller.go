@@ -7,8 +7,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/disk"
-	"github.com/flotilla-kv/flotilla/internal/base/waits"
+	"github.com/flotilla-kv/flotilla/internal/protocol/waits"
+	"github.com/flotilla-kv/flotilla/internal/storage/disk"
 	"github.com/flotilla-kv/flotilla/node/internal/damagecheck"
 	"github.com/flotilla-kv/flotilla/node/internal/vitals"
 	"github.com/flotilla-kv/flotilla/raft"

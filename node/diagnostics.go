@@ -4,8 +4,8 @@ import (
 	"runtime"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/internal/ops/bundle"
+	"github.com/flotilla-kv/flotilla/internal/protocol/mapcodec"
 )
 
 // newDiagnostics returns the service behind flotilla debug bundle.

@@ -8,7 +8,7 @@
 // This package holds only the wiring, the options and the opening of ports. Each subject of a node, such as its clock, its
 // metrics or its disk space, is a package in node/internal that names what it needs. None of them sees a [Node].
 //
-// With TLS files (internal/base/tlsfiles), all gRPC, RESP and HTTP connections use TLS, in both
+// With TLS files (internal/network/tlsfiles), all gRPC, RESP and HTTP connections use TLS, in both
 // directions. node/internal/security defines which clients must present a certificate.
 //
 // # Terms

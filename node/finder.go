@@ -9,9 +9,9 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/redis/resp"
 	"github.com/flotilla-kv/flotilla/node/internal/readiness"
 	"github.com/flotilla-kv/flotilla/node/internal/redisbackend"
-	"github.com/flotilla-kv/flotilla/resp"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 

@@ -5,7 +5,7 @@ import (
 	"net"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/flow/admit"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 
-	"github.com/flotilla-kv/flotilla/internal/base/sockets"
+	"github.com/flotilla-kv/flotilla/internal/flow/sockets"
 )
 
 // TestStartingNodeTurnsCallersAway checks that a connection that arrives before the node

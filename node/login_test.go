@@ -16,8 +16,8 @@ import (
 
 	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
-	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/network/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 )
 
 // logIn returns a Go client with a user and a password, without TLS if config is nil.

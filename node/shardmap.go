@@ -3,7 +3,7 @@ package node
 import (
 	"math"
 
-	"github.com/flotilla-kv/flotilla/internal/base/pace"
+	"github.com/flotilla-kv/flotilla/internal/flow/pace"
 	"github.com/flotilla-kv/flotilla/node/internal/assignments"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/raft/rafttest"
+	"github.com/flotilla-kv/flotilla/raft/internal/rafttest"
 )
 
 // BenchmarkReplicate measures the work of a leader's core for each committed

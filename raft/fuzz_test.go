@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/raft/rafttest"
+	"github.com/flotilla-kv/flotilla/raft/internal/rafttest"
 )
 
 // fuzzSource draws numbers from a fuzzer's bytes. Most of the numbers are small, and some are extreme.

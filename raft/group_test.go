@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/raft/rafttest"
+	"github.com/flotilla-kv/flotilla/raft/internal/rafttest"
 )
 
 const electionTicks = 6

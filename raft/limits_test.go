@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/raft/rafttest"
+	"github.com/flotilla-kv/flotilla/raft/internal/rafttest"
 )
 
 // newLedGroupWith returns a group of n replicas with the given options, in which replica 1 leads.

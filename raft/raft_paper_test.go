@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/raft/rafttest"
+	"github.com/flotilla-kv/flotilla/raft/internal/rafttest"
 )
 
 // Each test quotes the sentence of the Raft paper, or of Ongaro's thesis, that it verifies. The numbers are sections.

@@ -8,7 +8,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/raft/rafttest"
+	"github.com/flotilla-kv/flotilla/raft/internal/rafttest"
 )
 
 // TestTranscripts runs the scripts in testdata/transcripts and compares the

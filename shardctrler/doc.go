@@ -66,7 +66,7 @@
 //     when that node has been down for replace-after: see succession.go.
 //   - A data directory of another cluster, and a new node that expects another name than the cluster has.
 //   - A node whose release does not support the feature level of the cluster (package
-//     internal/base/protocol). upgrade.go raises the level.
+//     internal/protocol). upgrade.go raises the level.
 //
 // # Wiring a node
 //

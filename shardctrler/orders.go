@@ -7,13 +7,13 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/flotilla-kv/flotilla/internal/base/orders"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol/orders"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
 // Every call that changes the config group for an operator goes through the function sendOrder at the node that gets
-// it, and through the method decideOrder at the leader. Package internal/base/orders describes the protocol.
+// it, and through the method decideOrder at the leader. Package internal/protocol/orders describes the protocol.
 
 // sendOrder attempts an order until it is decided. If the call already has a stamp (the order's ID, and the number of
 // the latest receipt that its sender knows), the caller does the retrying, and sendOrder makes a single attempt.

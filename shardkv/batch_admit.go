@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/flow/admit"
 )
 
 // These constants say how long a batch waits for memory, and for its turn on a processor.

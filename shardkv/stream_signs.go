@@ -5,9 +5,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/flow/admit/admitrpc"
+	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
 // keepalivePeriod is the time between two keepalives.

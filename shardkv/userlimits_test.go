@@ -5,7 +5,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/admit/userlimit"
+	"github.com/flotilla-kv/flotilla/internal/flow/admit/userlimit"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 

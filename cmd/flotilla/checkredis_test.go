@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/measurecmd"
-	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/network/tlsfiles"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
 	"github.com/flotilla-kv/flotilla/node"

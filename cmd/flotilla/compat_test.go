@@ -16,9 +16,9 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/managecmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/measurecmd"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/partitioncmd"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/partitions"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/usercmd"
 	"github.com/flotilla-kv/flotilla/internal/ops/bench"
-	"github.com/flotilla-kv/flotilla/internal/ops/partitions"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/tests/compat"
 )

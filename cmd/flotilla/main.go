@@ -22,8 +22,8 @@ import (
 	"os/signal"
 	"syscall"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/logqueue"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/runcmd"
-	"github.com/flotilla-kv/flotilla/internal/ops/logqueue"
 )
 
 func main() {

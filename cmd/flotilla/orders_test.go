@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/orders"
+	"github.com/flotilla-kv/flotilla/internal/protocol/orders"
 )
 
 // lossyCluster is a fake cluster that records the stamp of each attempt to send an order (an operator's request for a

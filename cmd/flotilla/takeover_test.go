@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/ops/backup"
-	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/internal/backup"
+	"github.com/flotilla-kv/flotilla/internal/backup/repository"
 )
 
 // standbyOf returns a standby that has followed the archive in dir. Its flotilla follow command has stopped.

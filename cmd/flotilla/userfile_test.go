@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
-	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
+	levels "github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
 // usersStub is a cluster that has the users "app" and "default", and counts the changes that it gets.

@@ -4,8 +4,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
+	"github.com/flotilla-kv/flotilla/internal/storage/disk"
 )
 
 // evidenceWriter updates the evidence file, which records how far the log was

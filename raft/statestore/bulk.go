@@ -13,7 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/storage/disk"
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/memtable"
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/pebblefiles"
 )

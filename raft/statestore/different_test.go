@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 func TestAReplicaStaysMarkedAsDifferentUntilItIsReplaced(t *testing.T) {

@@ -3,8 +3,8 @@ package statestore
 import (
 	"sync/atomic"
 
-	"github.com/flotilla-kv/flotilla/internal/base/disk"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/storage/disk"
 )
 
 // featureLevel is the feature level that a store is prepared for.

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/base/disk/disktest"
+	"github.com/flotilla-kv/flotilla/internal/storage/disk/disktest"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/storage/filecheck"
 )
 
 func TestScrubRepairsTheFilesThatOpenNeeds(t *testing.T) {

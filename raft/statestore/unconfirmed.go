@@ -3,7 +3,7 @@ package statestore
 import (
 	"fmt"
 
-	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/storage/disk"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 

@@ -11,8 +11,8 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	background "github.com/flotilla-kv/flotilla/internal/base/pace"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	background "github.com/flotilla-kv/flotilla/internal/flow/pace"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 

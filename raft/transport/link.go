@@ -3,7 +3,7 @@ package transport
 import (
 	"time"
 
-	background "github.com/flotilla-kv/flotilla/internal/base/pace"
+	background "github.com/flotilla-kv/flotilla/internal/flow/pace"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 

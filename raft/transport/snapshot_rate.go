@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/copyrate"
+	"github.com/flotilla-kv/flotilla/internal/flow/copyrate"
 )
 
 // burstTime limits what idle snapshots save up to the bytes of this time.

@@ -109,7 +109,9 @@ func TestTheClientPullsInNoServer(t *testing.T) {
 }
 
 // folders lists the directories of internal/, from the lowest layer to the highest.
-var folders = []string{"base", "keys", "partitions", "redis", "etcd", "ops", "testkit"}
+var folders = []string{
+	"base", "protocol", "flow", "network", "storage", "keys", "routing", "partitions", "redis", "etcd", "ops", "backup", "testkit",
+}
 
 // TestFoldersImportOnlyThoseBelow checks that each layer of internal/ imports only lower layers, even through packages
 // outside internal/.

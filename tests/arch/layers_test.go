@@ -13,17 +13,18 @@ type part string
 // layers lists the parts of this module, from the lowest layer to the highest. A package may import its own part and
 // all lower layers, but no other part of its own layer. It belongs to the part with the longest pattern that fits.
 var layers = [][]part{
-	{"api/... internal/base/... raft raft/internal/... shardctrler/shardmap"},
+	{`api/... internal/base/... internal/protocol/... internal/flow/... internal/network/... internal/storage/...
+		raft raft/internal/... shardctrler/shardmap`},
 	{"raft/logstore", "raft/statestore/...", "raft/transport", "raft/peer", "gossip", "internal/keys/..."},
-	{"raft/multiraft/...", "internal/base/datadir", "client/routing/...", "internal/redis/...", "internal/partitions/plan"},
+	{"raft/multiraft/...", "internal/storage/datadir", "internal/routing/...", "internal/redis/...", "internal/partitions/plan"},
 	{"raft/rsm", "client", "internal/etcd/store"},
 	// shardkv and shardctrler share only the shard map.
-	{"shardkv/...", "shardctrler/...", "resp/...", "internal/etcd/...", "client/partition internal/partitions/..."},
-	{"internal/ops/...", "examples/..."},
+	{"shardkv/...", "shardctrler/...", "internal/redis/resp/...", "internal/etcd/...", "client/partition internal/partitions/..."},
+	{"internal/ops/... internal/backup/...", "examples/..."},
 	{"node/internal/..."},
 	// These packages assemble the others, or only serve tests.
 	{`node/... cmd/... tests/... internal/testkit/...
-		raft/rafttest internal/base/disk/disktest internal/redis/redistest resp/internal/parsertest`},
+		raft/internal/rafttest internal/storage/disk/disktest internal/redis/redistest internal/redis/resp/internal/parsertest`},
 }
 
 // bans lists the imports that the layers would allow, but that we do not want.
@@ -31,22 +32,22 @@ var bans = []struct {
 	importers, imported part
 	reason              string
 }{
-	{"raft/... gossip", "internal/keys/... internal/redis/... shardctrler/... client/...", "the Raft library is usable without the key-value store"},
+	{"raft/... gossip", "internal/keys/... internal/routing/... internal/redis/... shardctrler/... client/...", "the Raft library is usable without the key-value store"},
 	{"raft/multiraft/...", "gossip", "its caller tells it which nodes are alive"},
-	{"shardkv/... shardctrler/...", "client/... gossip raft/transport raft/logstore raft/rsm", "a group's state machine gets its log and its connections from the node"},
+	{"shardkv/... shardctrler/...", "client/... internal/routing/... gossip raft/transport raft/logstore raft/rsm", "a group's state machine gets its log and its connections from the node"},
 	{"shardctrler/internal/topology", "shardctrler/internal/planner", "what an entry stores is frozen, and the planner is free to change"},
-	{"resp/...", "client/...", "the Redis port reaches the cluster only through its backend"},
+	{"internal/redis/resp/...", "client/... internal/routing/...", "the Redis port reaches the cluster only through its backend"},
 	{
-		"resp/... internal/redis/... internal/etcd/... internal/partitions/... internal/ops/...",
+		"internal/redis/... internal/etcd/... internal/partitions/... internal/ops/... internal/backup/...",
 		"raft/logstore raft/statestore/... raft/multiraft/... raft/transport raft/rsm gossip",
 		"ports and tools use the cluster through its calls, not through a node's stores",
 	},
 	{
-		"internal/ops/history", "internal/keys/... internal/redis/... internal/etcd/... internal/ops/... shardkv/... shardctrler/... client/routing/...",
+		"internal/ops/history", "internal/keys/... internal/redis/... internal/etcd/... internal/ops/... shardkv/... shardctrler/... internal/routing/...",
 		"the tests of upgrades compile it against the client of each release",
 	},
 	{"examples/...", "internal/...", "users must be able to copy an example"},
-	{"cmd/flotilla/internal/cli", "cmd/...", "every family of commands imports it"},
+	{"cmd/flotilla/internal/goal", "cmd/...", "the package cli imports it, and every family of commands imports that"},
 }
 
 // pureImports lists all packages of this module that a pure package may import. A new import could bring in a clock or
@@ -55,30 +56,30 @@ var pureImports = map[string]part{
 	"internal/partitions/plan": "",
 	"shardctrler/shardmap":     "raft internal/base/hashslot internal/base/keyname internal/base/phrase",
 	"shardctrler/internal/topology": `raft shardctrler/shardmap internal/keys/clears
-		internal/base/bytesize internal/base/clustername internal/base/cost internal/base/keyevents internal/base/limits
-		internal/base/nodename internal/base/oldtext internal/base/phrase internal/base/protocol`,
+		internal/base/bytesize internal/base/clustername internal/base/cost internal/base/keyevents internal/protocol/limits
+		internal/base/nodename internal/base/oldtext internal/base/phrase internal/protocol`,
 	"shardkv/internal/machine": `raft raft/statestore shardctrler/shardmap shardkv/internal/names
 		internal/keys/largestring internal/keys/lockqueue internal/keys/ownership
-		internal/base/frame internal/base/keyname internal/base/limits internal/base/oldtext internal/base/phrase
-		internal/base/protocol`,
-	"shardkv/internal/names": "internal/base/limits",
+		internal/protocol/frame internal/base/keyname internal/protocol/limits internal/base/oldtext internal/base/phrase
+		internal/protocol`,
+	"shardkv/internal/names": "internal/protocol/limits",
 	"shardkv/internal/locks": "shardctrler/shardmap shardkv/internal/machine",
 	"shardkv/internal/leader": `raft shardctrler/shardmap shardkv/internal/locks shardkv/internal/machine
-		internal/base/assert internal/base/backoff internal/base/frame internal/base/keyname internal/base/limits
-		internal/base/protocol`,
+		internal/base/assert internal/base/backoff internal/protocol/frame internal/base/keyname internal/protocol/limits
+		internal/protocol`,
 	"shardkv/internal/requests": `api/flotilla/v1 shardctrler/shardmap shardkv/internal/batches shardkv/internal/leader
 		shardkv/internal/machine shardkv/internal/owners shardkv/internal/wireform
 		internal/keys/access internal/keys/catalog internal/keys/lockqueue internal/keys/ownership
-		internal/base/frame internal/base/keyname internal/base/limits internal/base/phrase internal/base/protocol
-		internal/base/refusals internal/base/wire`,
-	"client/routing": `api/flotilla/v1 raft shardctrler/shardmap internal/keys/catalog client/routing/internal/bundle
-		internal/base/backoff internal/base/frame internal/base/keyname internal/base/limits internal/base/localread
-		internal/base/phrase internal/base/protocol internal/base/refusals internal/base/wire`,
-	"resp/internal/pipeline": `api/flotilla/v1 raft shardctrler/shardmap internal/keys/reply
-		internal/base/frame internal/base/keyname internal/base/limits internal/base/wire`,
-	"client/routing/internal/bundle": "raft",
-	"raft/internal/detour":           "raft",
-	"raft/multiraft/internal/repair": "raft raft/statestore",
+		internal/protocol/frame internal/base/keyname internal/protocol/limits internal/base/phrase internal/protocol
+		internal/protocol/refusals internal/protocol/wire`,
+	"internal/routing": `api/flotilla/v1 raft shardctrler/shardmap internal/keys/catalog internal/routing/internal/bundle
+		internal/base/backoff internal/protocol/frame internal/base/keyname internal/protocol/limits internal/protocol/localread
+		internal/base/phrase internal/protocol internal/protocol/refusals internal/protocol/wire`,
+	"internal/redis/resp/internal/pipeline": `api/flotilla/v1 raft shardctrler/shardmap internal/keys/reply
+		internal/protocol/frame internal/base/keyname internal/protocol/limits internal/protocol/wire`,
+	"internal/routing/internal/bundle": "raft",
+	"raft/internal/detour":             "raft",
+	"raft/multiraft/internal/repair":   "raft raft/statestore",
 }
 
 func TestImportsFollowTheLayers(t *testing.T) {
@@ -104,8 +105,8 @@ func TestImportsFollowTheLayers(t *testing.T) {
 
 func TestObjectionsToImports(t *testing.T) {
 	for _, c := range []struct{ pkg, imported, want string }{
-		{"resp", "internal/base/new", ""},
-		{"node/internal/new", "internal/base/datadir", ""},
+		{"internal/redis/resp", "internal/base/new", ""},
+		{"node/internal/new", "internal/storage/datadir", ""},
 		{"shardkv/internal/reads", "shardkv/internal/machine", ""},
 		{"shardkv", "shardctrler/shardmap", ""},
 		{"shardkv", "shardctrler", "same layer"},
@@ -115,7 +116,7 @@ func TestObjectionsToImports(t *testing.T) {
 		{"shardctrler/internal/topology", "shardctrler/internal/planner", "frozen"},
 		{"shardkv/internal/machine", "internal/base/tick", "is pure"},
 		{"shardkv/internal/leader", "internal/base/tick", "is pure"},
-		{"raft/multiraft", "raft/rafttest", "higher layer"},
+		{"raft/multiraft", "raft/internal/rafttest", "higher layer"},
 		{"internal/ops/history", "internal/ops/report", "each release"},
 	} {
 		got := objection(c.pkg, c.imported)

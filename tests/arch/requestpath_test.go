@@ -11,11 +11,11 @@ import (
 )
 
 // deciders are the packages that decide how requests travel from a client to a group. Seeded tests replay them.
-var deciders = []string{"resp/internal/pipeline", "client/routing", "client/routing/internal/bundle"}
+var deciders = []string{"internal/redis/resp/internal/pipeline", "internal/routing", "internal/routing/internal/bundle"}
 
 // messagePackages define and encode the messages that the deciders handle. Some of them import gRPC, which the
 // deciders do not call.
-var messagePackages = []string{"api/flotilla/v1", "internal/base/refusals", "internal/base/wire", "google.golang.org/protobuf/proto"}
+var messagePackages = []string{"api/flotilla/v1", "internal/protocol/refusals", "internal/protocol/wire", "google.golang.org/protobuf/proto"}
 
 // TestDecidersArePure applies the rules for replicated code to the deciders, except that they may use messages. They
 // must not have locks either, because their callers serialize all steps.

@@ -16,10 +16,10 @@ import (
 
 // matchedTexts has a pattern for each text that released clients or nodes match, by the package that writes the text.
 var matchedTexts = map[string][]string{
-	"internal/base/protocol": {`^data is damaged: $`, `^READONLY $`, `^no answer in time$`},
-	"internal/base/wire":     {`^NOPERM $`},
-	"internal/base/waits":    {`^a leader of group %d`},
-	"internal/etcd/store":    {`^there is no virtual etcd `, `, not a virtual etcd$`},
+	"internal/protocol":       {`^data is damaged: $`, `^READONLY $`, `^no answer in time$`},
+	"internal/protocol/wire":  {`^NOPERM $`},
+	"internal/protocol/waits": {`^a leader of group %d`},
+	"internal/etcd/store":     {`^there is no virtual etcd `, `, not a virtual etcd$`},
 	"internal/keys/access": {
 		`^NOPERM $`, `^user %q may not`, `^user %q does not exist, is off`, `^user %q does not exist, or`, `^user %q is refused`,
 	},

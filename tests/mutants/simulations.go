@@ -34,7 +34,7 @@ const simulationTimeout = 20 * time.Minute
 
 var simulations = []simulation{
 	{
-		column: "one group", pkg: "./raft/rafttest", test: "TestSimulation", firstSeed: 1,
+		column: "one group", pkg: "./raft/internal/rafttest", test: "TestSimulation", firstSeed: 1,
 		coveredPackages: []string{"raft"},
 		args:            func(n int) []string { return []string{"-cpu", "1", "-seeds", strconv.Itoa(n)} },
 		failedSeed:      regexp.MustCompile(`(?m)^\s*\S*\s*seed (\d+): `),
@@ -48,7 +48,7 @@ var simulations = []simulation{
 	},
 	{
 		column: "cluster", pkg: "./tests/sim", test: "TestSeeds", firstSeed: 1,
-		coveredPackages: []string{"raft", "raft/multiraft", "raft/multiraft/internal/repair", "raft/logstore", "raft/statestore", "raft/transport", "shardctrler", "shardctrler/internal/topology", "shardctrler/internal/planner", "shardkv", "shardkv/internal/machine", "client/routing"},
+		coveredPackages: []string{"raft", "raft/multiraft", "raft/multiraft/internal/repair", "raft/logstore", "raft/statestore", "raft/transport", "shardctrler", "shardctrler/internal/topology", "shardctrler/internal/planner", "shardkv", "shardkv/internal/machine", "internal/routing"},
 		args:            func(n int) []string { return []string{"-seeds", strconv.Itoa(n), "-first", "1"} },
 		failedSeed:      regexp.MustCompile(`(?m)^\s*\S*\s*seed (\d+): violation: `),
 	},

@@ -6,16 +6,16 @@ package main
 func backupMutants() []*mutant {
 	const (
 		rebuild    = "./shardkv/rebuild"
-		repository = "./internal/ops/backup/repository"
-		files      = "internal/ops/backup/repository/"
-		backup     = "./internal/ops/backup"
+		repository = "./internal/backup/repository"
+		files      = "internal/backup/repository/"
+		backup     = "./internal/backup"
 	)
 	return []*mutant{
 		{
 			name:    "found-pieces-reused-although-not-durable",
 			breaks:  "a piece from an earlier backup is reused only if it would survive a power failure",
 			changes: in(files+"writer.go", "return path, r.makeDurable(path)", "return path, nil"),
-			killers: by("./internal/ops/backup/repository", "TestAFailedSyncIsNotABackup"),
+			killers: by("./internal/backup/repository", "TestAFailedSyncIsNotABackup"),
 		},
 		{
 			name:    "restore-skips-bulk-loading",
@@ -62,49 +62,49 @@ func backupMutants() []*mutant {
 		{
 			name:    "removed-group-ignored-by-restore",
 			breaks:  "a time before a group's removal can be restored only if the backup has the end of that group's log",
-			changes: in("internal/ops/backup/spans.go", "if !log.wasRemoved {", "if false {"),
-			killers: by("./internal/ops/backup", "TestSpans"),
+			changes: in("internal/backup/spans.go", "if !log.wasRemoved {", "if false {"),
+			killers: by("./internal/backup", "TestSpans"),
 		},
 		{
 			name:    "time-of-restore-follows-wrong-clocks",
 			breaks:  "a restore to a time uses the real time, even if the clocks were ahead then",
-			changes: in("internal/ops/backup/clocks.go", "if e.wasAhead(wallTime) {", "if false {"),
+			changes: in("internal/backup/clocks.go", "if e.wasAhead(wallTime) {", "if false {"),
 			killers: by(backup, "TestTimesWhenClocksWereAhead"),
 		},
 		{
 			name:    "time-shown-twice-is-not-reported",
 			breaks:  "if the clocks showed a time twice, the user chooses between the two occurrences",
-			changes: in("internal/ops/backup/clocks.go", "i > 0 && s.isBehind() && (", "i > 0 && false && ("),
+			changes: in("internal/backup/clocks.go", "i > 0 && s.isBehind() && (", "i > 0 && false && ("),
 			killers: by(backup, "TestTimesWhenClocksWereAhead"),
 		},
 		{
 			name:    "time-of-restore-follows-slow-archive-clock",
 			breaks:  "a slow clock on the archive's host does not change which state a restore to a time selects",
-			changes: in("internal/ops/backup/clocks.go", " && r.cutHasStalled(previous) {", " {"),
+			changes: in("internal/backup/clocks.go", " && r.cutHasStalled(previous) {", " {"),
 			killers: by(backup, "TestASlowComputerChangesNoTimes"),
 		},
 		{
 			name:    "restarted-archive-ends",
 			breaks:  "a restarted archive waits for the cluster",
-			changes: in("internal/ops/backup/archive.go", "a.hasSavedRecord = a.hasSavedRecord || slices", "a.hasSavedRecord = a.hasSavedRecord && slices"),
+			changes: in("internal/backup/archive.go", "a.hasSavedRecord = a.hasSavedRecord || slices", "a.hasSavedRecord = a.hasSavedRecord && slices"),
 			killers: by(backup, "TestARestartedArchiveWaitsForTheCluster"),
 		},
 		{
 			name:    "join-of-records-drops-clock-changes",
 			breaks:  "merged backup records still show when the clocks were changed",
-			changes: in("internal/ops/backup/keep.go", "step.mustBeKept()", "false"),
+			changes: in("internal/backup/keep.go", "step.mustBeKept()", "false"),
 			killers: by(backup, "TestTimesWhenClocksWereAhead"),
 		},
 		{
 			name:    "two-clusters-share-a-backup-location",
 			breaks:  "a backup location belongs to only one cluster",
-			changes: in("internal/ops/backup/owner.go", "if len(records) > 0 && len(RecordsOf(cluster, records)) == 0 {", "if false {"),
+			changes: in("internal/backup/owner.go", "if len(records) > 0 && len(RecordsOf(cluster, records)) == 0 {", "if false {"),
 			killers: by(backup, "TestALocationBelongsToOneCluster"),
 		},
 		{
 			name:    "backups-continue-after-a-take-over",
 			breaks:  "a cluster stores nothing after another one has taken the location over",
-			changes: in("internal/ops/backup/records.go", `owner != "" && owner != r.ClusterID`, "false"),
+			changes: in("internal/backup/records.go", `owner != "" && owner != r.ClusterID`, "false"),
 			killers: by(backup, "TestALocationBelongsToOneCluster"),
 		},
 		{
@@ -146,14 +146,14 @@ func backupMutants() []*mutant {
 		{
 			name:    "archive-gives-up",
 			breaks:  "an archive runs until it is stopped",
-			changes: in("internal/ops/backup/archive.go", ":= !a.hasSavedRecord && ", ":= "),
-			killers: by("./internal/ops/backup", "TestAnArchiveGoesOn"),
+			changes: in("internal/backup/archive.go", ":= !a.hasSavedRecord && ", ":= "),
+			killers: by("./internal/backup", "TestAnArchiveGoesOn"),
 		},
 		{
 			name:    "log-given-up-early",
 			breaks:  "a group is copied again only if no replica still has the log",
-			changes: in("internal/ops/backup/cluster.go", "compactedCount == len(nodes) ||", "compactedCount > 0 ||"),
-			killers: by("./internal/ops/backup", "TestALogIsGoneOnlyIfNoReplicaHasIt"),
+			changes: in("internal/backup/cluster.go", "compactedCount == len(nodes) ||", "compactedCount > 0 ||"),
+			killers: by("./internal/backup", "TestALogIsGoneOnlyIfNoReplicaHasIt"),
 		},
 		{
 			name:    "log-not-kept-for-archives",

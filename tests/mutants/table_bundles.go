@@ -3,8 +3,8 @@ package main
 // bundleMutants returns bugs in bundles. A bundle is one transaction with the operations of several callers, its members.
 func bundleMutants() []*mutant {
 	const (
-		routing, glue  = "./client/routing", "client/routing/bundles.go"
-		pkg, scheduler = "./client/routing/internal/bundle", "client/routing/internal/bundle/scheduler.go"
+		routing, glue  = "./internal/routing", "internal/routing/bundles.go"
+		pkg, scheduler = "./internal/routing/internal/bundle", "internal/routing/internal/bundle/scheduler.go"
 	)
 	seeds := []killer{{pkg: "./tests/sim", test: "TestBundles", args: []string{"-seeds", "100"}}}
 	return []*mutant{
@@ -53,7 +53,7 @@ func bundleMutants() []*mutant {
 		{
 			name:    "bundle-hides-its-decide",
 			breaks:  "a member that ends during the Decide has an unknown outcome",
-			changes: in("client/routing/call.go", "carrier := c.carrier(); carrier != nil {", "carrier := c.framing.parent; carrier != nil {"),
+			changes: in("internal/routing/call.go", "carrier := c.carrier(); carrier != nil {", "carrier := c.framing.parent; carrier != nil {"),
 			killers: seeds,
 		},
 		{
@@ -71,7 +71,7 @@ func bundleMutants() []*mutant {
 		{
 			name:    "bundle-scatters-readers-of-a-changing-key",
 			breaks:  "the readers of a key that keeps changing lock it together",
-			changes: in("client/routing/multiread.go", "!r.bundler.addAgain(now, t.call)", "true"),
+			changes: in("internal/routing/multiread.go", "!r.bundler.addAgain(now, t.call)", "true"),
 			killers: by(routing, "TestReadersOfAChangingKeyLockItTogether"),
 		},
 		{
@@ -83,7 +83,7 @@ func bundleMutants() []*mutant {
 		{
 			name:    "bundle-waits-for-a-lost-member",
 			breaks:  "a locked key of a member that has ended does not make the others time out",
-			changes: in("client/routing/transaction.go", "t.hasMemberInDoubt() && !t.inDoubt {", "t.hasMemberInDoubt() && false {"),
+			changes: in("internal/routing/transaction.go", "t.hasMemberInDoubt() && !t.inDoubt {", "t.hasMemberInDoubt() && false {"),
 			killers: by(routing, "TestABundleDoesNotWaitForTheKeyOfAMemberThatHasLeft"),
 		},
 		{
@@ -101,7 +101,7 @@ func bundleMutants() []*mutant {
 		{
 			name:    "bundle-member-gets-another-groups-error",
 			breaks:  "a refused transaction reports its refusal, and not why another step is retried",
-			changes: in("client/routing/transaction.go", "\t\tfailure.setDetail(f.detail())\n", ""),
+			changes: in("internal/routing/transaction.go", "\t\tfailure.setDetail(f.detail())\n", ""),
 			killers: by(routing, "TestARefusalIsNotHiddenByTheRetryOfAnotherStep"),
 		},
 		{
@@ -113,7 +113,7 @@ func bundleMutants() []*mutant {
 		{
 			name:    "bundle-counts-as-one-transaction",
 			breaks:  "the metric counts the transactions of callers",
-			changes: in("client/routing/commit.go", "uint32(t.bundle.size)", "1"),
+			changes: in("internal/routing/commit.go", "uint32(t.bundle.size)", "1"),
 			killers: by("./tests/virtual", "TestTransactionsOnTwoHotKeysShareCommits"),
 		},
 		{

@@ -52,7 +52,7 @@ func chaosMutants() []*mutant {
 		{
 			name:    "archive-starts-over-after-restart",
 			breaks:  "a restarted archive continues where the previous one ended",
-			changes: in("internal/ops/backup/create.go", "Restorable(RecordsOf(m.ClusterID, records))", "Restorable(RecordsOf(m.ClusterID, records)[:0])"),
+			changes: in("internal/backup/create.go", "Restorable(RecordsOf(m.ClusterID, records))", "Restorable(RecordsOf(m.ClusterID, records)[:0])"),
 			killers: chaos("TestArchive"),
 		},
 	}

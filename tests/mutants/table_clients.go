@@ -2,30 +2,30 @@ package main
 
 // clientMutants returns bugs in how Redis clients find nodes, retry commands and cache values.
 func clientMutants() []*mutant {
-	const resp, node = "./resp", "./node"
+	const resp, node = "./internal/redis/resp", "./node"
 	return []*mutant{
 		{
 			name:    "moved-redirects-form-a-loop",
 			breaks:  "no command is redirected twice, even if the nodes have different maps",
-			changes: in("resp/internal/finder/roster.go", "gaveAway := home == r.self && partNode != home", "gaveAway := home == r.self"),
-			killers: by("./resp/internal/finder", "TestNoCommandGoesInACircle"),
+			changes: in("internal/redis/resp/internal/finder/roster.go", "gaveAway := home == r.self && partNode != home", "gaveAway := home == r.self"),
+			killers: by("./internal/redis/resp/internal/finder", "TestNoCommandGoesInACircle"),
 		},
 		{
 			name:    "old-slot-maps-stay-at-clients",
 			breaks:  "a cluster client learns that a node has come back",
-			changes: in("resp/internal/finder/roster.go", "(gaveAway || returned)", "(gaveAway || returned && false)"),
-			killers: by("./resp/internal/finder", "TestOldMapsGetMoved"),
+			changes: in("internal/redis/resp/internal/finder/roster.go", "(gaveAway || returned)", "(gaveAway || returned && false)"),
+			killers: by("./internal/redis/resp/internal/finder", "TestOldMapsGetMoved"),
 		},
 		{
 			name:    "cut-off-node-keeps-clients",
 			breaks:  "a partitioned node redirects its clients to the others",
-			changes: in("resp/internal/finder/finder.go", "isCutOff := len(nodes) > 2 && f.peers.Alone()", "isCutOff := false"),
-			killers: by("./resp/internal/finder", "TestWhichNodesAcceptClients"),
+			changes: in("internal/redis/resp/internal/finder/finder.go", "isCutOff := len(nodes) > 2 && f.peers.Alone()", "isCutOff := false"),
+			killers: by("./internal/redis/resp/internal/finder", "TestWhichNodesAcceptClients"),
 		},
 		{
 			name:    "invalidation-overtakes-value",
 			breaks:  "an invalidation never overtakes the value that it invalidates",
-			changes: in("resp/tracking.go", "if recordsRead || recordsWrite || (isRead && t.Broadcast) {", "if recordsWrite {"),
+			changes: in("internal/redis/resp/tracking.go", "if recordsRead || recordsWrite || (isRead && t.Broadcast) {", "if recordsWrite {"),
 			killers: by(resp, "TestNoInvalidationOvertakesAValue"),
 		},
 		{
@@ -55,7 +55,7 @@ func clientMutants() []*mutant {
 		{
 			name:    "timeout-has-no-receipt",
 			breaks:  "a retry of a blocking command that timed out gets the same reply",
-			changes: in("resp/blocking.go", "!receiptHasNull && !r.IsNull()", "!receiptHasNull"),
+			changes: in("internal/redis/resp/blocking.go", "!receiptHasNull && !r.IsNull()", "!receiptHasNull"),
 			killers: by(node, "TestOnce"),
 		},
 		{

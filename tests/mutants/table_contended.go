@@ -2,7 +2,7 @@ package main
 
 // contendedMutants returns bugs that the load of tests/internal/contended must find on whole nodes.
 func contendedMutants() []*mutant {
-	const glue, read = "client/routing/bundles.go", "client/routing/multiread.go"
+	const glue, read = "internal/routing/bundles.go", "internal/routing/multiread.go"
 	killers := by("./tests/virtual", "TestContendedHistories")
 	return []*mutant{
 		{
@@ -14,7 +14,7 @@ func contendedMutants() []*mutant {
 		{
 			name:    "contended-write-in-doubt-counts-as-failed",
 			breaks:  "a member that ends during the Decide has an unknown outcome",
-			changes: in("client/routing/call.go", "carrier := c.carrier(); carrier != nil {", "carrier := c.framing.parent; carrier != nil {"),
+			changes: in("internal/routing/call.go", "carrier := c.carrier(); carrier != nil {", "carrier := c.framing.parent; carrier != nil {"),
 			killers: killers,
 		},
 		{

@@ -6,7 +6,7 @@ func crowdMutants() []*mutant {
 		{
 			name:    "crowd-resends-queued-request",
 			breaks:  "a request that waits behind others is not sent again",
-			changes: in("client/routing/router.go", " || r.waitsInBacklog(now, c)", ""),
+			changes: in("internal/routing/router.go", " || r.waitsInBacklog(now, c)", ""),
 			killers: by("./tests/virtual", "TestASlowLinkCarriesEachValueOnce"),
 		},
 		{
@@ -30,8 +30,8 @@ func crowdMutants() []*mutant {
 		{
 			name:    "crowd-kv-possibly-applied-write-is-renumbered",
 			breaks:  "a write that may have had an effect gets no new sequence number",
-			changes: in("client/routing/replylimit.go", "if c.history.mayHaveEffect {", "if false {"),
-			killers: by("./client/routing", "TestAWriteAsksForRoomOnlyIfItHadNoEffect"),
+			changes: in("internal/routing/replylimit.go", "if c.history.mayHaveEffect {", "if false {"),
+			killers: by("./internal/routing", "TestAWriteAsksForRoomOnlyIfItHadNoEffect"),
 		},
 		{
 			name:    "crowd-kv-frame-reads-whole-large-collection",
@@ -66,14 +66,14 @@ func crowdMutants() []*mutant {
 		{
 			name:    "crowd-kv-retry-forgets-overload",
 			breaks:  "a read that an overloaded node has delayed fails with ErrBusy",
-			changes: in("client/routing/retry.go", "c.history.delayed = c.wasDelayed()", ""),
+			changes: in("internal/routing/retry.go", "c.history.delayed = c.wasDelayed()", ""),
 			killers: by("./client", "TestADelayedReadTimesOutAsBusy"),
 		},
 		{
 			name:    "crowd-redis-half-closed-counts-as-disconnected",
 			breaks:  "a half-closed client is served, unless other clients are disconnecting",
-			changes: in("resp/hangup.go", "if h.shared.areClientsDisconnecting() {", "if true {"),
-			killers: by("./resp", "TestHalfClosedClientsGetTheirReplies"),
+			changes: in("internal/redis/resp/hangup.go", "if h.shared.areClientsDisconnecting() {", "if true {"),
+			killers: by("./internal/redis/resp", "TestHalfClosedClientsGetTheirReplies"),
 		},
 		{
 			name:    "crowd-kv-renewal-waits",
@@ -103,13 +103,13 @@ func crowdMutants() []*mutant {
 			name:    "crowd-scripts-compile-without-memory",
 			breaks:  "compiling a script reserves its memory",
 			changes: in("internal/redis/script/cache.go", "if reserve != nil && len(source) <= sourceBytesMax {", "if false {"),
-			killers: by("./resp", "TestCompilingWaitsForMemory"),
+			killers: by("./internal/redis/resp", "TestCompilingWaitsForMemory"),
 		},
 		{
 			name:    "crowd-etcd-response-buffers-too-large",
 			breaks:  "an etcd response gets a buffer of about its size",
-			changes: in("internal/base/wire/codec.go", "return Marshal(v)", "return c.standard.Marshal(v)"),
-			killers: by("./internal/base/wire", "TestAResponseTakesAtMostTwiceItsSize"),
+			changes: in("internal/protocol/wire/codec.go", "return Marshal(v)", "return c.standard.Marshal(v)"),
+			killers: by("./internal/protocol/wire", "TestAResponseTakesAtMostTwiceItsSize"),
 		},
 	}
 }

@@ -132,13 +132,13 @@ func damageMutants() []*mutant {
 		{
 			name:    "loss-backup-blind",
 			breaks:  "backup create names the values that lack a page",
-			changes: in("internal/ops/backup/copy.go", "c.copied.brokenKeys = brokenKeys", "_ = brokenKeys"),
+			changes: in("internal/backup/copy.go", "c.copied.brokenKeys = brokenKeys", "_ = brokenKeys"),
 			killers: by("./cmd/flotilla", "TestBrokenValuesAreNamedAndCanBeDeleted"),
 		},
 		{
 			name:    "loss-keep-ignores-status",
 			breaks:  "backup create --keep deletes nothing while the status reports a value that lacks a page",
-			changes: in("internal/ops/backupjob/create.go", "b.Retention > 0 && !b.mustKeepAll", "b.Retention > 0"),
+			changes: in("internal/backup/backupjob/create.go", "b.Retention > 0 && !b.mustKeepAll", "b.Retention > 0"),
 			killers: by("./cmd/flotilla", "TestKeepDeletesNothingAfterSayingSo"),
 		},
 		{
@@ -168,7 +168,7 @@ func damageMutants() []*mutant {
 		{
 			name:    "loss-backup-silent",
 			breaks:  "a backup says that it cannot read a group",
-			changes: in("internal/ops/backup/cluster.go", "damagedCount++", ""),
+			changes: in("internal/backup/cluster.go", "damagedCount++", ""),
 			killers: by("./cmd/flotilla", "TestBackgroundWorkSaysWhatItCannotRead"),
 		},
 		{
@@ -198,13 +198,13 @@ func damageMutants() []*mutant {
 		{
 			name:    "follower-ignores-a-recovery",
 			breaks:  "a follower writes the keys again that a recovery of the standby has deleted",
-			changes: in("internal/ops/standby/damage.go", "s.dirtySlices[i] = true", "_ = i"),
+			changes: in("internal/backup/standby/damage.go", "s.dirtySlices[i] = true", "_ = i"),
 			killers: by("./cmd/flotilla", "TestATakeOverWaitsForAStandbyWithAnUnreadableKey"),
 		},
 		{
 			name:    "take-over-ignores-damage",
 			breaks:  "a planned take-over waits while the standby has unreadable keys",
-			changes: in("internal/ops/standby/damage.go", "if lossless {", "if false {"),
+			changes: in("internal/backup/standby/damage.go", "if lossless {", "if false {"),
 			killers: by("./cmd/flotilla", "TestATakeOverWaitsForAStandbyWithAnUnreadableKey"),
 		},
 	}

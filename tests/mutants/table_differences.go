@@ -6,14 +6,14 @@ func differenceMutants() []*mutant {
 		{
 			name:    "failed-set-returns-an-empty-string",
 			breaks:  "SET with NX and GET fails if it cannot return the value that it has found",
-			changes: in("resp/results.go", "return missingValueFault(keyspace.Kind(r.GetType()))", `return ""`),
+			changes: in("internal/redis/resp/results.go", "return missingValueFault(keyspace.Kind(r.GetType()))", `return ""`),
 			killers: by("./tests/virtual", "TestTranslatedCommandsAreAsInRedis"),
 		},
 		{
 			name:    "blocked-client-is-listed-without-its-name",
 			breaks:  "CLIENT LIST shows the commands that a client has sent before it blocked",
-			changes: in("resp/blocking.go", "j.c.updateProfile(j.cmd)", ""),
-			killers: by("./resp", "TestClientListShowsABlockedClient"),
+			changes: in("internal/redis/resp/blocking.go", "j.c.updateProfile(j.cmd)", ""),
+			killers: by("./internal/redis/resp", "TestClientListShowsABlockedClient"),
 		},
 	}
 }

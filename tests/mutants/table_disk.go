@@ -6,7 +6,7 @@ func diskMutants() []*mutant {
 		{
 			name:    "full-disk-fails-the-log",
 			breaks:  "a log write on a full disk waits for space, and the node keeps running",
-			changes: in("internal/base/disk/patient.go", "if !s.wait(fullRetryPause) {", "if true {"),
+			changes: in("internal/storage/disk/patient.go", "if !s.wait(fullRetryPause) {", "if true {"),
 			killers: by("./raft/logstore", "TestAFullDiskIsWaitedFor"),
 		},
 		{
@@ -19,8 +19,8 @@ func diskMutants() []*mutant {
 		{
 			name:    "found-directory-entries-trusted-without-sync",
 			breaks:  "a starting store relies only on directory entries that are durable",
-			changes: in("internal/base/disk/claim.go", "directory.\n\t\terr = SyncDir(fs, dir)", "directory."),
-			killers: by("./internal/base/disk", "TestNamesThatWereNotSynced"),
+			changes: in("internal/storage/disk/claim.go", "directory.\n\t\terr = SyncDir(fs, dir)", "directory."),
+			killers: by("./internal/storage/disk", "TestNamesThatWereNotSynced"),
 		},
 		{
 			name:    "deletes-refused-on-full-disks",

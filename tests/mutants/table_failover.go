@@ -2,18 +2,18 @@ package main
 
 // failoverMutants returns bugs in how clients leave a lost leader.
 func failoverMutants() []*mutant {
-	const routing, virtual, failover = "./client/routing", "./tests/virtual", "client/routing/failover.go"
+	const routing, virtual, failover = "./internal/routing", "./tests/virtual", "internal/routing/failover.go"
 	return []*mutant{
 		{
 			name:    "failover-waits-for-timeouts",
 			breaks:  "callers follow an election within a quarter of a second",
-			changes: in("client/routing/router.go", "\tr.failover.checkWaitingCalls(now)\n", "\tr.failover.checkAt = time.Time{}\n"),
+			changes: in("internal/routing/router.go", "\tr.failover.checkWaitingCalls(now)\n", "\tr.failover.checkAt = time.Time{}\n"),
 			killers: by(virtual, "TestCallersFollowAnElectionAfterTheLossOfAMachine"),
 		},
 		{
 			name:    "bulk-signs-hide-a-half-open-connection",
 			breaks:  "a half-open connection is closed within seconds",
-			changes: in("client/routing/backlog.go", "earlier(c.attempt.link.signOfLife, c.attempt.link.receivedAt)", "c.attempt.link.signOfLife"),
+			changes: in("internal/routing/backlog.go", "earlier(c.attempt.link.signOfLife, c.attempt.link.receivedAt)", "c.attempt.link.signOfLife"),
 			killers: by("./client", "TestBulkTrafficHidesNoHalfOpenConnection"),
 		},
 		{
@@ -25,7 +25,7 @@ func failoverMutants() []*mutant {
 		{
 			name:    "large-write-leaves-a-live-node",
 			breaks:  "a large write is sent to a live leader once",
-			changes: in("client/routing/backlog.go", "if c.isLargeWrite() &&", "if false &&"),
+			changes: in("internal/routing/backlog.go", "if c.isLargeWrite() &&", "if false &&"),
 			killers: by(routing, "TestALargeWriteWaitsWhileItsNodeAnswersProbes"),
 		},
 		{
@@ -43,7 +43,7 @@ func failoverMutants() []*mutant {
 		{
 			name:    "large-write-is-repeated-at-its-deadline",
 			breaks:  "a large write that times out is replicated once",
-			changes: in("client/routing/retry.go", "c.hasTimedOutInLog(now) || ", ""),
+			changes: in("internal/routing/retry.go", "c.hasTimedOutInLog(now) || ", ""),
 			killers: by(routing, "TestALargeWriteIsNotRepeatedJustBeforeItsDeadline"),
 		},
 		{
@@ -73,7 +73,7 @@ func failoverMutants() []*mutant {
 		{
 			name:    "failover-never-gets-patient",
 			breaks:  "a slow or far node causes few probes and questions",
-			changes: in("client/routing/silence.go", "\t\ts.raisedAt = now\n", ""),
+			changes: in("internal/routing/silence.go", "\t\ts.raisedAt = now\n", ""),
 			killers: by(routing, "TestASlowOrFarNodeCausesFewRequests"),
 		},
 		{
@@ -91,7 +91,7 @@ func failoverMutants() []*mutant {
 		{
 			name:    "failover-link-closes-without-a-probe",
 			breaks:  "a connection that works stays open after its calls were cancelled",
-			changes: in("client/routing/halfopen.go", "r.failover.sendProbe(l)", ""),
+			changes: in("internal/routing/halfopen.go", "r.failover.sendProbe(l)", ""),
 			killers: by(routing, "TestAConnectionWithoutCallsIsProbedBeforeItIsClosed"),
 		},
 		{

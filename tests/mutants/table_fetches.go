@@ -3,9 +3,9 @@ package main
 // fetchMutants returns bugs in reads of several groups, mostly in their stale fetches.
 func fetchMutants() []*mutant {
 	const (
-		routing = "./client/routing"
-		rules   = "client/routing/stalefetch.go"
-		read    = "client/routing/multiread.go"
+		routing = "./internal/routing"
+		rules   = "internal/routing/stalefetch.go"
+		read    = "internal/routing/multiread.go"
 		changes = "shardkv/internal/reads/changes.go"
 	)
 	return []*mutant{
@@ -24,7 +24,7 @@ func fetchMutants() []*mutant {
 		{
 			name:    "slow-read-gets-no-longer-attempt",
 			breaks:  "read-only commands finish although they need more than the first attempt's time",
-			changes: in("client/routing/retry.go", "return hasGivenUp && now", "return false && hasGivenUp && now"),
+			changes: in("internal/routing/retry.go", "return hasGivenUp && now", "return false && hasGivenUp && now"),
 			killers: by(routing, "TestSlowReadOnlyCommandsGetLongerAttempts"),
 		},
 		{
@@ -84,13 +84,13 @@ func fetchMutants() []*mutant {
 		{
 			name:    "stale-fetch-refusal-ends-read",
 			breaks:  "a refusal that rests on an old state does not reach the caller",
-			changes: in("client/routing/localreads.go", "if a.isStaleFetch() && ruleFor(cause).next == actionGiveUp {", "if false {"),
+			changes: in("internal/routing/localreads.go", "if a.isStaleFetch() && ruleFor(cause).next == actionGiveUp {", "if false {"),
 			killers: by(routing, "TestARefusedStaleFetchIsRepeated"),
 		},
 		{
 			name:    "stale-fetch-confirms-leader",
 			breaks:  "a stale answer does not show that a group has its majority",
-			changes: in("client/routing/router.go", " && !attempt.isStaleFetch()", ""),
+			changes: in("internal/routing/router.go", " && !attempt.isStaleFetch()", ""),
 			killers: by(routing, "TestAStaleFetchDoesNotConfirmTheLeader"),
 		},
 	}

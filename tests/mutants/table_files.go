@@ -31,7 +31,7 @@ func fileMutants() []*mutant {
 		{
 			name:    "log-alarm-ignored",
 			breaks:  "a damaged entry that a read has found is repaired at once",
-			changes: in("internal/base/filecheck/background.go", "!f.Suspect && ", ""),
+			changes: in("internal/storage/filecheck/background.go", "!f.Suspect && ", ""),
 			killers: by("./node", "TestALeaderMeetsDamageInItsLog"),
 		},
 		{

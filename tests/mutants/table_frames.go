@@ -5,8 +5,8 @@ package main
 // that run together.
 func frameMutants() []*mutant {
 	const (
-		routing, server = "./client/routing", "./shardkv"
-		frames, parts   = "client/routing/frames.go", "client/routing/frameparts.go"
+		routing, server = "./internal/routing", "./shardkv"
+		frames, parts   = "internal/routing/frames.go", "internal/routing/frameparts.go"
 		machine         = "shardkv/internal/machine/"
 		keepsPlace      = "TestACallThatHasEndedKeepsItsPlaceInTheFrame"
 	)
@@ -19,7 +19,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "local-read-confirms-the-leader",
 			breaks:  "a response that may have come from a follower says nothing about the leader",
-			changes: in("client/routing/router.go", " && !attempt.selfLeads", ""),
+			changes: in("internal/routing/router.go", " && !attempt.selfLeads", ""),
 			killers: by(routing, "TestALocalReadDoesNotConfirmTheLeader"),
 		},
 		{
@@ -45,27 +45,27 @@ func frameMutants() []*mutant {
 		{
 			name:   "reused-call-is-still-sent",
 			breaks: "the memory of a request is not reused while a connection may still send it",
-			changes: in("client/routing/call.go",
+			changes: in("internal/routing/call.go",
 				"c.framing.answered && ", ""),
-			killers: by("./client/routing", "TestOnlyACallThatAFrameHasAnsweredIsReusable"),
+			killers: by("./internal/routing", "TestOnlyACallThatAFrameHasAnsweredIsReusable"),
 		},
 		{
 			name:   "reused-response-memory-is-still-needed",
 			breaks: "the memory of responses is reused only after all replies are written",
-			changes: in("resp/replies.go",
+			changes: in("internal/redis/resp/replies.go",
 				"\t\tr.answers = r.answers[:0]\n\t}", "\t}\n\tr.answers = r.answers[:0]"),
-			killers: by("./resp", "TestAnswersStayUntilTheirRepliesAreWritten"),
+			killers: by("./internal/redis/resp", "TestAnswersStayUntilTheirRepliesAreWritten"),
 		},
 		{
 			name:    "frame-command-overtakes-a-refused-one",
 			breaks:  "the commands of a connection on one shard take effect in order",
-			changes: in("internal/base/frame/command.go", "return !slices.Contains(o.refusedShards, h.Shard)", "return true"),
+			changes: in("internal/protocol/frame/command.go", "return !slices.Contains(o.refusedShards, h.Shard)", "return true"),
 			killers: by(server, "TestAFrameWaitsForNoLock"),
 		},
 		{
 			name:    "frame-refusal-delays-other-callers",
 			breaks:  "a refused command delays no command of another caller",
-			changes: in("internal/base/frame/command.go", "buf[start] &^= followsFlag", "buf[start] |= followsFlag"),
+			changes: in("internal/protocol/frame/command.go", "buf[start] &^= followsFlag", "buf[start] |= followsFlag"),
 			killers: by(server, "TestAFrameWaitsForNoLock"),
 		},
 		{
@@ -174,7 +174,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-sends-a-dropped-call",
 			breaks:  `a call that was answered "no effect" has none`,
-			changes: in("client/routing/attempt.go", "\tc.skipDropped()\n", ""),
+			changes: in("internal/routing/attempt.go", "\tc.skipDropped()\n", ""),
 			killers: by(routing, keepsPlace),
 		},
 		{
@@ -198,19 +198,19 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-with-unknown-outcome-is-forgotten",
 			breaks:  "the outcome of a write can be queried",
-			changes: in("client/routing/router.go", " || (c.isFrame() && c.frameState.inDoubt) {", " {"),
+			changes: in("internal/routing/router.go", " || (c.isFrame() && c.frameState.inDoubt) {", " {"),
 			killers: by(routing, keepsPlace),
 		},
 		{
 			name:    "frame-with-unknown-outcome-is-split-and-resent",
 			breaks:  "a write takes effect at most once, even if its shard moves",
-			changes: in("client/routing/retry.go", "actionFollowMove && !h.mayHaveEffect {", "actionFollowMove {"),
+			changes: in("internal/routing/retry.go", "actionFollowMove && !h.mayHaveEffect {", "actionFollowMove {"),
 			killers: by(routing, "TestAFrameFollowsItsShardOnlyInDoubt"),
 		},
 		{
 			name:    "frame-number-closed-by-the-timeout-of-one-caller",
 			breaks:  "one caller's timeout does not make the outcome of another caller's write unknown",
-			changes: in("client/routing/lane.go", "c.number.borrowed = true", "c.number.borrowed = false"),
+			changes: in("internal/routing/lane.go", "c.number.borrowed = true", "c.number.borrowed = false"),
 			killers: by(routing, "TestALaneClosesTheNumberOfAFrame"),
 		},
 		{
@@ -228,7 +228,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "chain-ends-after-its-first-call",
 			breaks:  "a lane has at most one request in flight for each shard",
-			changes: in("client/routing/lane.go", "slices.Delete(q.running, i, i+1)", "q.running[:0]"),
+			changes: in("internal/routing/lane.go", "slices.Delete(q.running, i, i+1)", "q.running[:0]"),
 			killers: by(routing, "TestACallOfAChainEndsAtItsOwnDeadline"),
 		},
 		{
@@ -240,7 +240,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-sent-below-its-feature-level",
 			breaks:  "nodes of release 0.3.0 get no frames",
-			changes: in("client/routing/belowlevel4.go", "Level >= protocol.Level4", "Level >= protocol.Level3"),
+			changes: in("internal/routing/belowlevel4.go", "Level >= protocol.Level4", "Level >= protocol.Level3"),
 			killers: by(routing, "TestFewCallsNeedNoFrame"),
 		},
 	}

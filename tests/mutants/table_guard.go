@@ -355,7 +355,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-waiting-command-is-not-checked-again",
 			breaks:  "a command that has waited is checked with the latest rules",
-			changes: in("resp/reader.go", "if c.reviewedTable != c.server.users.Table() && !cmd.is(beforeAuth) {", "if false {"),
+			changes: in("internal/redis/resp/reader.go", "if c.reviewedTable != c.server.users.Table() && !cmd.is(beforeAuth) {", "if false {"),
 			killers: by(node, "TestAHeldCommandIsCheckedAgain"),
 		},
 		{
@@ -367,19 +367,19 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-nopass-frees-a-certificate",
 			breaks:  "a restricted certificate cannot become a user without a password",
-			changes: in("resp/review.go", "return !own.HasRightsOf(u)", "return false"),
+			changes: in("internal/redis/resp/review.go", "return !own.HasRightsOf(u)", "return false"),
 			killers: by(node, "TestACertificateCannotEscapeToAUserWithoutAPassword"),
 		},
 		{
 			name:    "guard-expired-client-stays",
 			breaks:  "a client's connection ends with its certificate",
-			changes: in("internal/base/tlsfiles/peers.go", "if p.kind == peerServer || p.isTrusted(s, now) {", "if true {"),
+			changes: in("internal/network/tlsfiles/peers.go", "if p.kind == peerServer || p.isTrusted(s, now) {", "if true {"),
 			killers: by(node, "TestClientsLoseTheirConnectionsWithTheirTrust"),
 		},
 		{
 			name:    "guard-expiry-cuts-links",
 			breaks:  "an expiry stops no cluster",
-			changes: in("internal/base/tlsfiles/peers.go", "return p.kind == peerClient || !isNode(p.chains[0][0])", "return true"),
+			changes: in("internal/network/tlsfiles/peers.go", "return p.kind == peerClient || !isNode(p.chains[0][0])", "return true"),
 			killers: by(node, "TestClientsLoseTheirConnectionsWithTheirTrust"),
 		},
 		{

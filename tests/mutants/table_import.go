@@ -4,8 +4,8 @@ package main
 // completes an import and opens the cluster to clients. The abandon command deletes what was imported.
 func importMutants() []*mutant {
 	const (
-		files   = "internal/ops/importer/"
-		end     = "internal/ops/backup/importend.go"
+		files   = "internal/backup/importer/"
+		end     = "internal/backup/importend.go"
 		machine = "shardkv/internal/machine/"
 		virtual = "./tests/virtual"
 	)
@@ -54,7 +54,7 @@ func importMutants() []*mutant {
 			name:    "import-splits-transactions",
 			breaks:  "a transaction of the source arrives as a whole",
 			changes: in(files+"queue.go", `s.end.InTransaction = name == "multi"`, ""),
-			killers: by("./internal/ops/importer", "TestWhereTheStreamIsCut"),
+			killers: by("./internal/backup/importer", "TestWhereTheStreamIsCut"),
 		},
 		{
 			name:    "abandon-opens-early",
@@ -186,13 +186,13 @@ func importMutants() []*mutant {
 			name:    "import-keeps-trim-limit",
 			breaks:  "an import applies XADD with LIMIT",
 			changes: in(files+"rewrite.go", `case isOneOf(option, "limit"):`, "case false:"),
-			killers: by("./internal/ops/importer", "TestCommandsOfAMasterAreRewritten"),
+			killers: by("./internal/backup/importer", "TestCommandsOfAMasterAreRewritten"),
 		},
 		{
 			name:    "export-ignores-evictions",
 			breaks:  "an export fails if the server evicts its keys",
-			changes: in("internal/ops/exporter/server.go", "s.evictedAtStart; n > 0", "s.evictedAtStart; n < 0"),
-			killers: by("./internal/ops/exporter", "TestAnExportNoticesEviction"),
+			changes: in("internal/backup/exporter/server.go", "s.evictedAtStart; n > 0", "s.evictedAtStart; n < 0"),
+			killers: by("./internal/backup/exporter", "TestAnExportNoticesEviction"),
 		},
 		{
 			name:    "import-fetches-pages",

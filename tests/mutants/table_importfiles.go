@@ -3,8 +3,8 @@ package main
 // importFileMutants returns bugs in imports from files.
 func importFileMutants() []*mutant {
 	const (
-		files    = "internal/ops/importer/"
-		importer = "./internal/ops/importer"
+		files    = "internal/backup/importer/"
+		importer = "./internal/backup/importer"
 		virtual  = "./tests/virtual"
 	)
 	return []*mutant{

@@ -2,7 +2,7 @@ package main
 
 // keyMutants returns bugs in keys, sessions and the client.
 func keyMutants() []*mutant {
-	const shardkv, machine, client, routing = "./shardkv", "./shardkv/internal/machine", "./client", "./client/routing"
+	const shardkv, machine, client, routing = "./shardkv", "./shardkv/internal/machine", "./client", "./internal/routing"
 	return []*mutant{
 		{
 			name:    "retry-applied-again",
@@ -103,7 +103,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "local-read-does-not-fall-back-to-leader",
 			breaks:  "if the local replica does not answer a read, it goes to the leader at once",
-			changes: in("client/routing/localreads.go", "\tif !a.local {", "\tif true {"),
+			changes: in("internal/routing/localreads.go", "\tif !a.local {", "\tif true {"),
 			killers: by(routing, "TestAFailedLocalReadGoesToTheLeader"),
 		},
 		{
@@ -115,19 +115,19 @@ func keyMutants() []*mutant {
 		{
 			name:    "follower-answers-in-place-of-its-leader",
 			breaks:  "a transaction that needs a response from each leader does not ask a follower",
-			changes: in("client/routing/multiread.go", "t.method != methodCommit && !t.reads.checking", "!t.reads.checking"),
+			changes: in("internal/routing/multiread.go", "t.method != methodCommit && !t.reads.checking", "!t.reads.checking"),
 			killers: by(routing, "TestATransactionAsksLeadersWhetherTheyAnswer"),
 		},
 		{
 			name:    "reads-wait-for-a-silent-node",
 			breaks:  "no read waits for an unresponsive node in the client's zone",
-			changes: in("client/routing/localreads.go", " && !l.localReadTimedOut", ""),
+			changes: in("internal/routing/localreads.go", " && !l.localReadTimedOut", ""),
 			killers: by(routing, "TestNoReadWaitsForASilentNodeInTheZone"),
 		},
 		{
 			name:    "all-reads-retry-a-failed-replica",
 			breaks:  "a replica that has failed gets only one trial read at a time until it responds",
-			changes: in("internal/base/localread/localread.go", "\t\tr.pausedUntil = now.Add(Timeout)\n", ""),
+			changes: in("internal/protocol/localread/localread.go", "\t\tr.pausedUntil = now.Add(Timeout)\n", ""),
 			killers: by(routing, "TestAReplicaThatHasFailedGetsOneTrial"),
 		},
 		{
@@ -163,49 +163,49 @@ func keyMutants() []*mutant {
 		{
 			name:    "large-responses-not-acknowledged-at-once",
 			breaks:  "a client acknowledges large responses at once",
-			changes: in("client/routing/acknowledge.go", "if window.unackedBytes < unackedBytesMax ||", "if true ||"),
+			changes: in("internal/routing/acknowledge.go", "if window.unackedBytes < unackedBytesMax ||", "if true ||"),
 			killers: by(routing, "TestLargeAnswersAreAcknowledged"),
 		},
 		{
 			name:    "unknown-outcome-reported-as-failure",
 			breaks:  "if a write was sent and not answered, the error says that it may have happened",
-			changes: in("client/routing/rules.go", "return rule{next: actionOtherMember, mayHaveEffect: true}\n\tcase CauseUnsent, CauseForeign:", "return rule{next: actionOtherMember}\n\tcase CauseUnsent, CauseForeign:"),
+			changes: in("internal/routing/rules.go", "return rule{next: actionOtherMember, mayHaveEffect: true}\n\tcase CauseUnsent, CauseForeign:", "return rule{next: actionOtherMember}\n\tcase CauseUnsent, CauseForeign:"),
 			killers: by(routing, "TestWhetherAWriteMayHaveHappened"),
 		},
 		{
 			name:    "sent-to-removed-group-forever",
 			breaks:  "a client that was sent to a removed group returns to the owner in the map",
-			changes: in("client/routing/routes.go", "\tdelete(r.hints, shard)\n", ""),
+			changes: in("internal/routing/routes.go", "\tdelete(r.hints, shard)\n", ""),
 			killers: by(routing, "TestMovedToADeletedGroup"),
 		},
 		{
 			name:    "sent-to-unresponsive-group-forever",
 			breaks:  "a client that was sent to an unresponsive group returns to the owner in the map",
-			changes: in("client/routing/retry.go", "if rule.next == actionOtherMember && r.routes.owner(c.shard) == c.attempt.group {", "if false {"),
+			changes: in("internal/routing/retry.go", "if rule.next == actionOtherMember && r.routes.owner(c.shard) == c.attempt.group {", "if false {"),
 			killers: by(routing, "TestMovedToAGroupThatDoesNotAnswer"),
 		},
 		{
 			name:    "last-responses-of-moving-shard-do-not-redirect",
 			breaks:  "a response from a shard that is moving away also tells the client the new group",
-			changes: in("client/routing/router.go", "newOwner != 0 && r.routes.recordMove(", "newOwner != 0 && newOwner == attempt.group && r.routes.recordMove("),
+			changes: in("internal/routing/router.go", "newOwner != 0 && r.routes.recordMove(", "newOwner != 0 && newOwner == attempt.group && r.routes.recordMove("),
 			killers: by(routing, "TestAResponseNamesTheShardsNextGroup"),
 		},
 		{
 			name:    "renumbered-after-a-possible-effect",
 			breaks:  "a write that may have had an effect is never repeated with another sequence number",
-			changes: in("client/routing/retry.go", "!c.numbered || c.history.mayHaveEffect || c.history.renewals > renewalsMax", "!c.numbered || c.history.renewals > renewalsMax"),
+			changes: in("internal/routing/retry.go", "!c.numbered || c.history.mayHaveEffect || c.history.renewals > renewalsMax", "!c.numbered || c.history.renewals > renewalsMax"),
 			killers: by(routing, "TestAnExpiredSessionEndsAWriteThatMayHaveHappened"),
 		},
 		{
 			name:    "told-group-time-ignored-by-next-session",
 			breaks:  "after a refusal, the next session uses the group's time as its creation time",
-			changes: in("client/routing/births.go", "series.clock = groupClock{ms: groupMS, reportedAt: now}", "series.clock = groupClock{}"),
+			changes: in("internal/routing/births.go", "series.clock = groupClock{ms: groupMS, reportedAt: now}", "series.clock = groupClock{}"),
 			killers: by(routing, "TestAClientWithAWrongClockWrites"),
 		},
 		{
 			name:    "one-session-for-groups-with-different-times",
 			breaks:  "writes that alternate between groups with different times do not replace the session each time",
-			changes: in("client/routing/births.go", "case series == &s.common && refusedSession.accepted:", "case false:"),
+			changes: in("internal/routing/births.go", "case series == &s.common && refusedSession.accepted:", "case false:"),
 			killers: by(routing, "TestGroupsWithDifferentTimes"),
 		},
 		{

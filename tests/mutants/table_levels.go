@@ -18,8 +18,8 @@ func levelMutants() []*mutant {
 		{
 			name:    "first-release-reports-newer-data-as-foreign",
 			breaks:  "release 0.1.0 reports data of level 2 as too new",
-			changes: in("internal/base/disk/format.go", `%d\n(%s)\n", kind`, `%d (%s)\n", kind`),
-			killers: by("./internal/base/disk", "TestFormatOfEachLevel"),
+			changes: in("internal/storage/disk/format.go", `%d\n(%s)\n", kind`, `%d (%s)\n", kind`),
+			killers: by("./internal/storage/disk", "TestFormatOfEachLevel"),
 		},
 		{
 			name:    "older-build-keeps-its-streams",

@@ -16,8 +16,8 @@ func lostDiskMutants() []*mutant {
 		{
 			name:    "late-mount-is-overwritten",
 			breaks:  "a node changes no store of a volume that is mounted over its data directory",
-			changes: in("internal/base/datadir/anchor.go", "if owner == nil {", "if owner == nil || dir != \"\" {"),
-			killers: by("./internal/base/datadir", "TestAnAnchorRefusesToChangeAnotherNodesFiles"),
+			changes: in("internal/storage/datadir/anchor.go", "if owner == nil {", "if owner == nil || dir != \"\" {"),
+			killers: by("./internal/storage/datadir", "TestAnAnchorRefusesToChangeAnotherNodesFiles"),
 		},
 		{
 			name:    "replaced-node-is-removed-with-its-replicas",

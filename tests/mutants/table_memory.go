@@ -2,7 +2,7 @@ package main
 
 // memoryMutants returns bugs that let a node pass the memory that the kernel allows it, or leave that memory unused.
 func memoryMutants() []*mutant {
-	const sockets, cgroup, admit = "./internal/base/sockets", "./internal/base/cgroup", "./internal/base/admit"
+	const sockets, cgroup, admit = "./internal/flow/sockets", "./internal/flow/cgroup", "./internal/flow/admit"
 	return []*mutant{
 		{
 			name:    "memory-ports-bypass-the-pool",
@@ -13,61 +13,61 @@ func memoryMutants() []*mutant {
 		{
 			name:    "memory-unread-bytes-are-unlimited",
 			breaks:  "the pool bounds receive buffers",
-			changes: in("internal/base/sockets/pool.go", "if s.canGrow() {", "if false {"),
+			changes: in("internal/flow/sockets/pool.go", "if s.canGrow() {", "if false {"),
 			killers: by(sockets, "TestBaseSizesFollowTheLimitAndTheConnections"),
 		},
 		{
 			name:    "memory-unsent-bytes-are-unlimited",
 			breaks:  "the pool bounds unsent replies",
-			changes: in("internal/base/sockets/conn.go", "c.socket.limitUnsent(size)", ""),
+			changes: in("internal/flow/sockets/conn.go", "c.socket.limitUnsent(size)", ""),
 			killers: by(sockets, "TestBusyConnectionsThatStopStayWithinTheLimit"),
 		},
 		{
 			name:    "memory-distant-clients-get-small-windows",
 			breaks:  "a buffer grows with the round-trip time of its link",
-			changes: in("internal/base/sockets/ledger.go", "roundTrip.Microseconds()*bytesPerMicrosecond", "int64(0)"),
+			changes: in("internal/flow/sockets/ledger.go", "roundTrip.Microseconds()*bytesPerMicrosecond", "int64(0)"),
 			killers: append(by(sockets, "TestADistantSenderGetsALargeWindow"), by(sockets, "TestLongDistantClientsKeepTheirWindows")...),
 		},
 		{
 			name:    "memory-ignores-the-excess-of-sockets",
 			breaks:  "what sockets hold beyond their share counts as heap",
-			changes: in("internal/base/admit/gate.go", "bytes += g.options.SocketExcess()", ""),
+			changes: in("internal/flow/admit/gate.go", "bytes += g.options.SocketExcess()", ""),
 			killers: by(admit, "TestAnExcessOfSocketsCountsAsHeap"),
 		},
 		{
 			name:    "memory-ignores-memory-high",
 			breaks:  "memory.high is a limit",
-			changes: in("internal/base/cgroup/cgroup.go", `"memory.high"`, `"absent"`),
+			changes: in("internal/flow/cgroup/cgroup.go", `"memory.high"`, `"absent"`),
 			killers: append(by(admit, "TestMemoryHighNeverRaisesTheBudget"), by(cgroup, "TestLimitsAreFoundInUnusualPlaces")...),
 		},
 		{
 			name:    "memory-ignores-hidden-parents",
 			breaks:  "the limit of a hidden parent of version 1 is found",
-			changes: in("internal/base/cgroup/cgroup.go", `"memory.stat"`, `"absent"`),
+			changes: in("internal/flow/cgroup/cgroup.go", `"memory.stat"`, `"absent"`),
 			killers: by(cgroup, "TestLimitsAreFoundInUnusualPlaces"),
 		},
 		{
 			name:    "memory-ignores-shared-limits",
 			breaks:  "a limit that others share lowers the budget",
-			changes: in("internal/base/admit/machine.go", "shared > 0 && shared <", "false && shared <"),
+			changes: in("internal/flow/admit/machine.go", "shared > 0 && shared <", "false && shared <"),
 			killers: by(admit, "TestASharedLimitNeverRaisesTheBudget"),
 		},
 		{
 			name:    "memory-ignores-lxc",
 			breaks:  "the memory that LXC shows is the limit of the container",
-			changes: in("internal/base/admit/machine.go", "containerBytes = limits.MachineBytes", ""),
+			changes: in("internal/flow/admit/machine.go", "containerBytes = limits.MachineBytes", ""),
 			killers: by(admit, "TestTheMemoryThatLXCShowsIsAContainersLimit"),
 		},
 		{
 			name:    "memory-redis-upload-takes-all-at-once",
 			breaks:  "a Redis command takes memory only as it arrives",
-			changes: in("resp/input.go", "if d.weight <= admit.AllowanceMax {", "if true {"),
-			killers: by("./resp", "TestASlowClientDoesNotHoldUpOthers"),
+			changes: in("internal/redis/resp/input.go", "if d.weight <= admit.AllowanceMax {", "if true {"),
+			killers: by("./internal/redis/resp", "TestASlowClientDoesNotHoldUpOthers"),
 		},
 		{
 			name:    "memory-grpc-upload-takes-all-at-once",
 			breaks:  "a gRPC message takes memory only as it arrives",
-			changes: in("internal/base/admit/admitrpc/receive.go", "if length > admit.AllowanceMax {\n\t\treturn c.readInSteps", "if false {\n\t\treturn c.readInSteps"),
+			changes: in("internal/flow/admit/admitrpc/receive.go", "if length > admit.AllowanceMax {\n\t\treturn c.readInSteps", "if false {\n\t\treturn c.readInSteps"),
 			killers: by(admit+"/admitrpc", "TestASlowClientDoesNotHoldUpOthers"),
 		},
 		{
@@ -79,7 +79,7 @@ func memoryMutants() []*mutant {
 		{
 			name:    "memory-uploads-take-small-steps",
 			breaks:  "a fast client far away uploads without a round trip for each step",
-			changes: in("internal/base/admit/admitrpc/receive.go", "stepBytes = nextStepBytes(bytes, time.Since(began), length)", "_ = began"),
+			changes: in("internal/flow/admit/admitrpc/receive.go", "stepBytes = nextStepBytes(bytes, time.Since(began), length)", "_ = began"),
 			killers: by(admit+"/admitrpc", "TestADistantClientUploadsNoSlowerThanWithoutAdmission"),
 		},
 		{

@@ -184,8 +184,8 @@ func nodeMutants() []*mutant {
 		{
 			name:    "change-of-the-map-keeps-old-users",
 			breaks:  "applying the changes of a shard map gives the same map as the sender has",
-			changes: in("internal/keys/mapcodec/history.go", "merged.usersChanged = merged.usersChanged || s.usersChanged", "merged.usersChanged = s.usersChanged"),
-			killers: by("./internal/keys/mapcodec", "TestChangesLeadToTheSameMap"),
+			changes: in("internal/protocol/mapcodec/history.go", "merged.usersChanged = merged.usersChanged || s.usersChanged", "merged.usersChanged = s.usersChanged"),
+			killers: by("./internal/protocol/mapcodec", "TestChangesLeadToTheSameMap"),
 		},
 		{
 			name:    "new-stream-brings-the-whole-map",
@@ -208,7 +208,7 @@ func nodeMutants() []*mutant {
 		{
 			name:    "subscribe-confirmed-before-publishers-know",
 			breaks:  "a message reaches a subscription that was confirmed before it",
-			changes: in("resp/pubsub.go", "\tc.server.pubsub.Announce(c.gone)\n", ""),
+			changes: in("internal/redis/resp/pubsub.go", "\tc.server.pubsub.Announce(c.gone)\n", ""),
 			killers: by("./node", "TestAMessageAfterSubscribeArrives"),
 		},
 		{

@@ -6,7 +6,7 @@ func notificationMutants() []*mutant {
 		{
 			name:    "notifications-end-with-a-restart",
 			breaks:  "notify-keyspace-events holds at nodes that restart or join",
-			changes: in("resp/notificationclasses.go", `m != nil && m.KeyspaceEvents != ""`, "false"),
+			changes: in("internal/redis/resp/notificationclasses.go", `m != nil && m.KeyspaceEvents != ""`, "false"),
 			killers: by("./tests/virtual", "TestNotificationsOfWritesOutliveNodes"),
 		},
 		{
@@ -18,14 +18,14 @@ func notificationMutants() []*mutant {
 		{
 			name:    "notifications-end-with-a-take-over",
 			breaks:  "a successor inherits notify-keyspace-events",
-			changes: in("internal/ops/backup/create.go", "\tr.KeyspaceEvents = s.m.KeyspaceEvents\n", ""),
+			changes: in("internal/backup/create.go", "\tr.KeyspaceEvents = s.m.KeyspaceEvents\n", ""),
 			killers: by("./cmd/flotilla", "TestSuccessorsInheritKeyspaceNotifications"),
 		},
 		{
 			name:    "dead-node-looks-alive",
 			breaks:  "CLUSTER NODES marks a dead node with fail",
-			changes: in("resp/internal/finder/replies.go", "case !listed.takesClients():", "case false:"),
-			killers: by("./resp", "TestADeadNodeIsListedAsFailed"),
+			changes: in("internal/redis/resp/internal/finder/replies.go", "case !listed.takesClients():", "case false:"),
+			killers: by("./internal/redis/resp", "TestADeadNodeIsListedAsFailed"),
 		},
 	}
 }

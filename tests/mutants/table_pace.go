@@ -2,18 +2,18 @@ package main
 
 // paceMutants returns bugs in the pace of background work.
 func paceMutants() []*mutant {
-	const pace, planner = "./internal/base/pace", "./shardctrler/internal/planner"
+	const pace, planner = "./internal/flow/pace", "./shardctrler/internal/planner"
 	return []*mutant{
 		{
 			name:    "pace-without-a-floor",
 			breaks:  "background work ends even if clients take everything",
-			changes: in("internal/base/pace/controller.go", "max(tried/2, Floor)", "max(tried/2, 1)"),
+			changes: in("internal/flow/pace/controller.go", "max(tried/2, Floor)", "max(tried/2, 1)"),
 			killers: by(pace, "TestTheModelFindsWhatClientsCanSpare"),
 		},
 		{
 			name:    "pace-ignores-followers",
 			breaks:  "a leader waits for the clients of its followers",
-			changes: in("internal/base/pace/budget.go", "p.spend(now, cost, p.current(now).Limit,", "p.spend(now, cost, 0,"),
+			changes: in("internal/flow/pace/budget.go", "p.spend(now, cost, p.current(now).Limit,", "p.spend(now, cost, 0,"),
 			killers: by(pace, "TestTheModelFindsWhatClientsCanSpare"),
 		},
 		{
@@ -31,7 +31,7 @@ func paceMutants() []*mutant {
 		{
 			name:    "hurried-copies-starve-backups",
 			breaks:  "checks and backups keep their floor beside hurried copies",
-			changes: in("internal/base/pace/budget.go", "\t\treturn waitLimit\n", "\t\ta.freeAt = now.Add(wait + limit.timeFor(cost))\n\t\treturn waitLimit\n"),
+			changes: in("internal/flow/pace/budget.go", "\t\treturn waitLimit\n", "\t\ta.freeAt = now.Add(wait + limit.timeFor(cost))\n\t\treturn waitLimit\n"),
 			killers: by(pace, "TestCopiesKeepTheirMinimumRate"),
 		},
 		{
@@ -43,7 +43,7 @@ func paceMutants() []*mutant {
 		{
 			name:    "pace-takes-a-slow-disk-for-a-busy-one",
 			breaks:  "a disk that is always slow does not slow copies down",
-			changes: in("internal/base/pace/controller.go", "slowSyncFactor*c.usualSync+syncSlack", "syncSlack"),
+			changes: in("internal/flow/pace/controller.go", "slowSyncFactor*c.usualSync+syncSlack", "syncSlack"),
 			killers: by(pace, "TestTheModelFindsWhatClientsCanSpare"),
 		},
 		{

@@ -7,26 +7,26 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-client-hangs-on-silent-first-address",
 			breaks:  "a client connects although the first address of a name is silent",
-			changes: in("internal/base/reach/network.go", "race(ctx, len(ips), headStart,", "race(ctx, len(ips), time.Hour,"),
-			killers: by("./internal/base/reach", "TestANameWithABadFirstAddress"),
+			changes: in("internal/network/reach/network.go", "race(ctx, len(ips), headStart,", "race(ctx, len(ips), time.Hour,"),
+			killers: by("./internal/network/reach", "TestANameWithABadFirstAddress"),
 		},
 		{
 			name:    "promise-slow-dns-prevents-connecting",
 			breaks:  "a client connects even if each DNS lookup takes longer than a call waits",
-			changes: in("internal/base/reach/connector.go", "c.keepAsSpare(key, newAttempt)", "newAttempt.cancel()"),
-			killers: by("./internal/base/reach", "TestANameWithABadFirstAddress"),
+			changes: in("internal/network/reach/connector.go", "c.keepAsSpare(key, newAttempt)", "newAttempt.cancel()"),
+			killers: by("./internal/network/reach", "TestANameWithABadFirstAddress"),
 		},
 		{
 			name:    "promise-client-opens-no-tunnels",
 			breaks:  "a client works even if it reaches only one node, through a forwarded port",
-			changes: in("internal/base/reach/history.go", "serversMax = 3", "serversMax = 0"),
+			changes: in("internal/network/reach/history.go", "serversMax = 3", "serversMax = 0"),
 			killers: by("./tests/virtual", "TestOneForwardedPortIsEnough"),
 		},
 		{
 			name:    "promise-client-floods-node-with-connections",
 			breaks:  "a client does not add to the overload of a node",
-			changes: in("internal/base/reach/pacer.go", "silence > unansweredGrace", "silence < 0"),
-			killers: by("./internal/base/reach", "TestAnOverloadedNodeGetsFewConnections"),
+			changes: in("internal/network/reach/pacer.go", "silence > unansweredGrace", "silence < 0"),
+			killers: by("./internal/network/reach", "TestAnOverloadedNodeGetsFewConnections"),
 		},
 		{
 			name:    "promise-batch-ignores-its-size",

@@ -72,7 +72,7 @@ func readRuleMutants() []*mutant {
 		{
 			name:    "rule-watch-misses-the-stored-version",
 			breaks:  "only a write aborts a transaction that watches a key",
-			changes: in("resp/ops.go", "AnyType = true", "AnyType = false"),
+			changes: in("internal/redis/resp/ops.go", "AnyType = true", "AnyType = false"),
 			killers: by("./tests/virtual", "TestWatchingAnExpiredHashAbortsNothing"),
 		},
 	}

@@ -2,7 +2,7 @@ package main
 
 // revocationMutants returns bugs that let a revoked certificate in, or a client go without TLS.
 func revocationMutants() []*mutant {
-	const tlsfiles = "internal/base/tlsfiles"
+	const tlsfiles = "internal/network/tlsfiles"
 	return []*mutant{
 		{
 			name:    "tls-admits-revoked-certificate",

@@ -159,20 +159,20 @@ func scanMutants() []*mutant {
 		{
 			name:    "lost-cursor-finishes-no-shard",
 			breaks:  "a scan of small shards ends even if each cursor is lost",
-			changes: in("resp/scan.go", "if isLost {", "if isLost && false {"),
-			killers: by("./resp", "TestAScanEndsIfEachCursorIsLost"),
+			changes: in("internal/redis/resp/scan.go", "if isLost {", "if isLost && false {"),
+			killers: by("./internal/redis/resp", "TestAScanEndsIfEachCursorIsLost"),
 		},
 		{
 			name:    "scan-fails-after-one-timeout",
 			breaks:  "a step of a scan returns an empty page while its shard is unavailable",
-			changes: in("resp/scanoutage.go", "return len(group.Members) > 0", "return len(group.Members) < 0"),
-			killers: by("./resp", "TestAScanOutlastsAnOutage"),
+			changes: in("internal/redis/resp/scanoutage.go", "return len(group.Members) > 0", "return len(group.Members) < 0"),
+			killers: by("./internal/redis/resp", "TestAScanOutlastsAnOutage"),
 		},
 		{
 			name:    "cursor-forgets-its-losses",
 			breaks:  "a scan gets past a large shard even if each cursor is lost",
 			changes: in("internal/keys/cursors/table.go", "losses: p.Losses, ", ""),
-			killers: by("./resp", "TestAScanEndsIfEachCursorIsLost"),
+			killers: by("./internal/redis/resp", "TestAScanEndsIfEachCursorIsLost"),
 		},
 		{
 			name:    "hidden-key-moves-a-cursor",

@@ -7,7 +7,7 @@ func scriptMutants() []*mutant {
 		{
 			name:    "impossible-keys-are-declared",
 			breaks:  "KEYS may hold an empty string",
-			changes: in("resp/ops.go", "range possibleKeys(db, args, keys) {", "range keys {"),
+			changes: in("internal/redis/resp/ops.go", "range possibleKeys(db, args, keys) {", "range keys {"),
 			killers: by(virtual, "TestImpossibleKeysOfScriptsAtTheFinderPortAndWithRights"),
 		},
 		{
@@ -37,13 +37,13 @@ func scriptMutants() []*mutant {
 		{
 			name:    "reads-overtake-an-ended-trial",
 			breaks:  "the commands behind a trial that turns out to write see its changes",
-			changes: in("resp/internal/pipeline/trials.go", "if slices.Contains(*e, shard) {", "if slices.Contains(*e, shard) && it.isTrial {"),
-			killers: by("./resp/internal/pipeline", "TestOrder"),
+			changes: in("internal/redis/resp/internal/pipeline/trials.go", "if slices.Contains(*e, shard) {", "if slices.Contains(*e, shard) && it.isTrial {"),
+			killers: by("./internal/redis/resp/internal/pipeline", "TestOrder"),
 		},
 		{
 			name:    "commands-overtake-undeclared-keys",
 			breaks:  "a command waits for an earlier script that may use its key without declaring it",
-			changes: in("resp/internal/pipeline/roaming.go", "\t\tr.last = number\n", ""),
+			changes: in("internal/redis/resp/internal/pipeline/roaming.go", "\t\tr.last = number\n", ""),
 			killers: by(virtual, "TestUndeclaredKeysKeepTheirOrder"),
 		},
 		{
@@ -55,7 +55,7 @@ func scriptMutants() []*mutant {
 		{
 			name:    "commands-behind-an-ended-trial-stand",
 			breaks:  "the read behind a script in a pipeline sees its write, also beside moves and kills",
-			changes: in("resp/internal/pipeline/trials.go", "\t*e = append(*e, shard)\n", ""),
+			changes: in("internal/redis/resp/internal/pipeline/trials.go", "\t*e = append(*e, shard)\n", ""),
 			killers: by(virtual, "TestScriptHistories"),
 		},
 		{
@@ -73,14 +73,14 @@ func scriptMutants() []*mutant {
 		{
 			name:    "trial-is-dropped-with-its-client",
 			breaks:  "a script writes although its client has disconnected",
-			changes: in("client/routing/gone.go", "!slices.ContainsFunc(c.Request.Ops, isTrial)", "true"),
+			changes: in("internal/routing/gone.go", "!slices.ContainsFunc(c.Request.Ops, isTrial)", "true"),
 			killers: by(virtual, "TestAScriptWritesAfterItsClientHasGone"),
 		},
 		{
 			name:    "trials-go-to-old-leaders",
 			breaks:  "a leader of 0.7.0 never gets a script that may write as a read",
-			changes: in("resp/job.go", "mayBeTried := knowsTrials && ", "mayBeTried := "),
-			killers: by("./resp", "TestWhichCallsOfAScriptAreTrials"),
+			changes: in("internal/redis/resp/job.go", "mayBeTried := knowsTrials && ", "mayBeTried := "),
+			killers: by("./internal/redis/resp", "TestWhichCallsOfAScriptAreTrials"),
 		},
 	}
 }

@@ -7,14 +7,14 @@ func slipMutants() []*mutant {
 		{
 			name:    "slip-damaged-piece-reused",
 			breaks:  "a backup does not build on a damaged file",
-			changes: in("internal/ops/backup/repository/writer.go", "exists && r.isReusable(ctx, path)", "exists"),
-			killers: by("./internal/ops/backup/repository", "TestADamagedPieceIsNotReused"),
+			changes: in("internal/backup/repository/writer.go", "exists && r.isReusable(ctx, path)", "exists"),
+			killers: by("./internal/backup/repository", "TestADamagedPieceIsNotReused"),
 		},
 		{
 			name:    "slip-retention-trusts-the-clock",
 			breaks:  "a clock that is ahead deletes no backups",
-			changes: in("internal/ops/backupjob/prune.go", ".Add(-clockLead(records))", ""),
-			killers: by("./internal/ops/backupjob", "TestKeepWithAClockThatIsAhead"),
+			changes: in("internal/backup/backupjob/prune.go", ".Add(-clockLead(records))", ""),
+			killers: by("./internal/backup/backupjob", "TestKeepWithAClockThatIsAhead"),
 		},
 		{
 			name:    "slip-revisions-repeat",
@@ -31,7 +31,7 @@ func slipMutants() []*mutant {
 		{
 			name:    "slip-abandoned-restore-succeeds",
 			breaks:  "a restore fails if it was abandoned and its keys were deleted",
-			changes: in("internal/ops/backup/restoreend.go", "if !response.GetRestored() {", "if response == nil {"),
+			changes: in("internal/backup/restoreend.go", "if !response.GetRestored() {", "if response == nil {"),
 			killers: by(tool, "TestARestoreIsEitherCompletedOrAbandoned"),
 		},
 		{
@@ -49,19 +49,19 @@ func slipMutants() []*mutant {
 		{
 			name:    "slip-archive-replaces-good-backup",
 			breaks:  "a backup record that lacks some shards replaces no backup",
-			changes: in("internal/ops/backupjob/archive.go", "r.LacksShards = a.lostShards.areLost", ""),
+			changes: in("internal/backup/backupjob/archive.go", "r.LacksShards = a.lostShards.areLost", ""),
 			killers: by(tool, "TestABackupWithLostShardsIsRefused"),
 		},
 		{
 			name:    "slip-backup-fills-mount-point",
 			breaks:  "a backup location that has become empty is refused",
-			changes: in("internal/ops/backupjob/location.go", "if wasUsed {", "if wasUsed && false {"),
+			changes: in("internal/backup/backupjob/location.go", "if wasUsed {", "if wasUsed && false {"),
 			killers: by(tool, "TestALocationThatHasBecomeEmptyIsRefused"),
 		},
 		{
 			name:   "slip-closed-cluster-takes-location",
 			breaks: "a cluster that cannot be backed up does not take over a backup location",
-			changes: in("internal/ops/backupjob/guards.go",
+			changes: in("internal/backup/backupjob/guards.go",
 				"case closure == nil:", "case closure.GetReason() != flotillav1.Closure_FREEZE:"),
 			killers: by(tool, "TestTheWrongClusterDoesNotTakeALocationOver"),
 		},
@@ -87,7 +87,7 @@ func slipMutants() []*mutant {
 		{
 			name:    "slip-foreign-state-opened",
 			breaks:  "a node refuses the state of another node",
-			changes: in("internal/base/datadir/owner.go", "case owner == randomID:", "case owner != \"\":"),
+			changes: in("internal/storage/datadir/owner.go", "case owner == randomID:", "case owner != \"\":"),
 			killers: by("./node", "TestLogAndStateMustBelongTogether"),
 		},
 		{

@@ -8,9 +8,9 @@ func standbyMutants() []*mutant {
 		machine  = "./shardkv/internal/machine"
 		virtual  = "./tests/virtual"
 		closure  = "shardkv/internal/machine/closure.go"
-		backup   = "internal/ops/backup/"
-		standby  = "internal/ops/standby/"
-		exporter = "internal/ops/exporter/"
+		backup   = "internal/backup/"
+		standby  = "internal/backup/standby/"
+		exporter = "internal/backup/exporter/"
 	)
 	return []*mutant{
 		{
@@ -212,7 +212,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "frozen-cluster-keeps-waiters",
 			breaks:  "a freeze disconnects subscribers and blocked clients",
-			changes: in("resp/closure.go", "s.dismissWaitersIfClosed()", ""),
+			changes: in("internal/redis/resp/closure.go", "s.dismissWaitersIfClosed()", ""),
 			killers: by(virtual, "TestAFrozenClusterLetsNobodyWait"),
 		},
 	}

@@ -7,25 +7,25 @@ func successionMutants() []*mutant {
 		{
 			name:    "hashes-in-plain-backups",
 			breaks:  "only an encrypted location has the hashes of passwords",
-			changes: in("internal/ops/backup/users.go", "if !repo.IsEncrypted() {", "if false {"),
+			changes: in("internal/backup/users.go", "if !repo.IsEncrypted() {", "if false {"),
 			killers: by(commands, "TestOnlyEncryptedBackupsHavePasswords"),
 		},
 		{
 			name:    "follower-trusts-a-plain-claim",
 			breaks:  "whoever can write to a location without encryption cannot add a user to a standby",
-			changes: in("internal/ops/standby/users.go", "AddsUsers: isWanted && isTrusted,", "AddsUsers: isWanted || isTrusted,"),
+			changes: in("internal/backup/standby/users.go", "AddsUsers: isWanted && isTrusted,", "AddsUsers: isWanted || isTrusted,"),
 			killers: by(commands, "TestAFollowerAddsNoUserFromAPlainArchive"),
 		},
 		{
 			name:    "damaged-record-brings-users-back",
 			breaks:  "a take-over installs no older users if the newest record is damaged",
-			changes: in("internal/ops/standby/users.go", "source := h.newest()", "source := h.source"),
+			changes: in("internal/backup/standby/users.go", "source := h.newest()", "source := h.source"),
 			killers: by(commands, "TestADamagedRecordBringsNoUserBack"),
 		},
 		{
 			name:    "standby-opens-before-its-users",
 			breaks:  "a standby enforces rights before it opens",
-			changes: in("internal/ops/standby/users.go", "if h.mayOpen || h.choice() == repository.UsersInstalled {", "if true {"),
+			changes: in("internal/backup/standby/users.go", "if h.mayOpen || h.choice() == repository.UsersInstalled {", "if true {"),
 			killers: by(commands, "TestAFollowerKeepsTheUsersOfALostArchive"),
 		},
 		{
@@ -49,25 +49,25 @@ func successionMutants() []*mutant {
 		{
 			name:    "successor-keeps-an-unrestricted-user",
 			breaks:  "a successor restricts the users that its source has restricted",
-			changes: in("internal/ops/rights/users.go", " || own.escapes(u)", ""),
+			changes: in("internal/backup/rights/users.go", " || own.escapes(u)", ""),
 			killers: by(commands, "TestASuccessorRestrictsTheUsersThatItsSourceRestricted"),
 		},
 		{
 			name:    "successor-forgets-deleted-users",
 			breaks:  "the certificate of a deleted user registers no node at a successor",
-			changes: in("internal/ops/backup/users.go", "if err == nil && len(former) > 0 {", "if false {"),
+			changes: in("internal/backup/users.go", "if err == nil && len(former) > 0 {", "if false {"),
 			killers: by(commands, "TestASuccessorRemembersDeletedUsers"),
 		},
 		{
 			name:    "complete-standby-takes-over-later",
 			breaks:  "a standby that follows no more is no target of a planned take-over",
-			changes: in("internal/ops/standby/takeover.go", "case isComplete:", "case isComplete && false:"),
+			changes: in("internal/backup/standby/takeover.go", "case isComplete:", "case isComplete && false:"),
 			killers: by(commands, "TestAWaitingFollowerOpensNoStandbyWhoseClaimIsGone"),
 		},
 		{
 			name:    "standby-opens-unprotected",
 			breaks:  "a follower opens no standby that lacks the rights of its primary",
-			changes: in("internal/ops/standby/users.go", "err != nil && !h.isSettled() {", "err != nil && false {"),
+			changes: in("internal/backup/standby/users.go", "err != nil && !h.isSettled() {", "err != nil && false {"),
 			killers: by(commands, "TestAFollowerAddsNoUserFromAPlainArchive"),
 		},
 	}

@@ -31,7 +31,7 @@ func trafficMutants() []*mutant {
 		{
 			name:    "compressed-request-of-a-client",
 			breaks:  "a client cannot pass admission with a compressed request",
-			changes: in("internal/base/admit/admitrpc/server.go", "return call.receive(m, decode)", "return call.receiveThenAdmit(m, decode)"),
+			changes: in("internal/flow/admit/admitrpc/server.go", "return call.receive(m, decode)", "return call.receiveThenAdmit(m, decode)"),
 			killers: by("./tests/virtual", "TestOnlyNodesMayCompress"),
 		},
 	}

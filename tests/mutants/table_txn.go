@@ -31,7 +31,7 @@ func txnMutants() []*mutant {
 		{
 			name:    "offer-drops-the-former-home",
 			breaks:  "after an offer to decide, the former home is a participant",
-			changes: in("client/routing/hotkeys.go", "append(slices.Delete(t.parties, i, i+1), home)", "append(t.parties[:i], home)"),
+			changes: in("internal/routing/hotkeys.go", "append(slices.Delete(t.parties, i, i+1), home)", "append(t.parties[:i], home)"),
 			killers: by("./tests/sim", "TestHotAccounts"),
 		},
 		{
@@ -97,7 +97,7 @@ func txnMutants() []*mutant {
 		{
 			name:    "batch-offer-counts-as-success",
 			breaks:  "a transaction that is offered a batch has had no effect",
-			changes: in("client/routing/transaction.go", "Code: flotillav1.Code_BUSY, Locked: true, OffersBatch: true", "Compared: true, Results: slices.Repeat([]*flotillav1.Result{{}}, len(t.call.Request.Ops))"),
+			changes: in("internal/routing/transaction.go", "Code: flotillav1.Code_BUSY, Locked: true, OffersBatch: true", "Compared: true, Results: slices.Repeat([]*flotillav1.Result{{}}, len(t.call.Request.Ops))"),
 			killers: by("./tests/sim", "TestHotAccounts"),
 		},
 		{

@@ -6,7 +6,7 @@ func undoneMutants() []*mutant {
 		{
 			name:    "veto-is-not-passed-on",
 			breaks:  "a participant's failure undoes the transaction",
-			changes: in("client/routing/commit.go", "txn.OpsFail = txn.OpsFail || !f.GetOtherwise()", ""),
+			changes: in("internal/routing/commit.go", "txn.OpsFail = txn.OpsFail || !f.GetOtherwise()", ""),
 			killers: by("./tests/sim", "TestUndoneBundles"),
 		},
 		{

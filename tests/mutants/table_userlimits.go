@@ -2,12 +2,12 @@ package main
 
 // userLimitMutants returns bugs in the limits of users.
 func userLimitMutants() []*mutant {
-	const limiter, virtual = "./internal/base/admit/userlimit", "./tests/virtual"
+	const limiter, virtual = "./internal/flow/admit/userlimit", "./tests/virtual"
 	return []*mutant{
 		{
 			name:    "user-limits-forget-who-was-served",
 			breaks:  "the connections of a user share its rate evenly",
-			changes: in("internal/base/admit/userlimit/turns.go", "f.served += int64(w.Commands)", "f.served++"),
+			changes: in("internal/flow/admit/userlimit/turns.go", "f.served += int64(w.Commands)", "f.served++"),
 			killers: by(limiter, "TestConnectionsShareTheRateEvenly"),
 		},
 		{
@@ -19,13 +19,13 @@ func userLimitMutants() []*mutant {
 		{
 			name:    "user-limits-let-commands-overtake",
 			breaks:  "no command of a pipeline overtakes one that the rate has refused",
-			changes: in("resp/userlimits.go", "	l := &c.limits\n	switch {\n", "	l := &c.limits\n	l.rateFault, l.waited = \"\", 0\n	switch {\n"),
+			changes: in("internal/redis/resp/userlimits.go", "	l := &c.limits\n	switch {\n", "	l := &c.limits\n	l.rateFault, l.waited = \"\", 0\n	switch {\n"),
 			killers: by(virtual, "TestARefusedCommandHasNoEffect"),
 		},
 		{
 			name:    "user-limits-run-commands-at-the-timeout",
 			breaks:  "a command that has waited for the rate does not run when its client times out",
-			changes: in("internal/base/admit/userlimit/pause.go", "if nextSecond == 0 {", "if nextSecond >= 0 {"),
+			changes: in("internal/flow/admit/userlimit/pause.go", "if nextSecond == 0 {", "if nextSecond >= 0 {"),
 			killers: by(virtual, "TestAWriteDoesNotRunWhenItsClientTimesOut"),
 		},
 		{
@@ -37,13 +37,13 @@ func userLimitMutants() []*mutant {
 		{
 			name:    "user-limits-read-beyond-the-allowance",
 			breaks:  "connections that wait for a rate stay within the node's memory",
-			changes: in("resp/turn.go", "c.input.watch(room)", "c.input.watch(watchBytesMax)"),
+			changes: in("internal/redis/resp/turn.go", "c.input.watch(room)", "c.input.watch(watchBytesMax)"),
 			killers: by(virtual, "TestAWaitingConnectionIsReadOnlyWithinItsAllowance"),
 		},
 		{
 			name:    "user-limits-seat-refused-connections",
 			breaks:  "a refused Redis connection never takes the seat of another",
-			changes: in("internal/base/admit/userlimit/seat.go", "s.isBarred = s.isBarred || isLastTry", "s.isBarred = false"),
+			changes: in("internal/flow/admit/userlimit/seat.go", "s.isBarred = s.isBarred || isLastTry", "s.isBarred = false"),
 			killers: by(virtual, "TestARefusedConnectionEndsAndKeepsNoSeat"),
 		},
 		{
@@ -55,7 +55,7 @@ func userLimitMutants() []*mutant {
 		{
 			name:    "user-limits-delay-later-prepares",
 			breaks:  "a transaction does not hold locks while it waits for the rate",
-			changes: in("client/routing/commit.go", "bool { return other.isPrepared }", "bool { return false }"),
+			changes: in("internal/routing/commit.go", "bool { return other.isPrepared }", "bool { return false }"),
 			killers: by(virtual, "TestATransactionAboveTheRateCommits"),
 		},
 		{
@@ -67,8 +67,8 @@ func userLimitMutants() []*mutant {
 		{
 			name:    "user-limits-delay-keep-alives",
 			breaks:  "a transaction stays alive while its user is in debt",
-			changes: in("client/routing/commit.go", "HoldsLocks: p.isPrepared}", "HoldsLocks: false}"),
-			killers: by("./client/routing", "TestPreparesAreRepeatedWhileTheTransactionWaits"),
+			changes: in("internal/routing/commit.go", "HoldsLocks: p.isPrepared}", "HoldsLocks: false}"),
+			killers: by("./internal/routing", "TestPreparesAreRepeatedWhileTheTransactionWaits"),
 		},
 	}
 }

@@ -7,7 +7,7 @@ func watchedKeyMutants() []*mutant {
 		{
 			name:    "exec-does-not-check-absent-keys",
 			breaks:  "WATCH notices a key that came and went",
-			changes: in("resp/absentkeys.go", "if answer.GetChanged() {", "if false && answer.GetChanged() {"),
+			changes: in("internal/redis/resp/absentkeys.go", "if answer.GetChanged() {", "if false && answer.GetChanged() {"),
 			killers: by(virtual, "TestWatchNoticesAKeyThatCameAndWent"),
 		},
 		{

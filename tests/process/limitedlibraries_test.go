@@ -19,7 +19,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/flotilla-kv/flotilla/internal/base/admit/userlimit"
+	"github.com/flotilla-kv/flotilla/internal/flow/admit/userlimit"
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"

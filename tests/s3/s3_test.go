@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/internal/backup/repository"
 )
 
 // TestNothingIsLost makes backups while requests fail, removes one backup, and reads the others.

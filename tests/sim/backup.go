@@ -20,7 +20,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
-// Many runs take backups in the same way as package internal/ops/backup. The contents of a backup are recorded as a
+// Many runs take backups in the same way as package internal/backup. The contents of a backup are recorded as a
 // transaction that read all keys at the backup's cut, the one point in time as of which it copies all groups. So all
 // transaction checks apply to backups too.
 
@@ -29,7 +29,7 @@ const (
 	backupEvery = 20 * time.Millisecond
 	// markTimeout is how long a backup waits for a group's response to requestMark before it asks again.
 	markTimeout = 200 * time.Millisecond
-	// cutLeadTime is how far in the future a backup places its cut. The value is that of internal/ops/backup.
+	// cutLeadTime is how far in the future a backup places its cut. The value is that of internal/backup.
 	cutLeadTime = 200 * time.Millisecond
 )
 

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/client/routing"
+	"github.com/flotilla-kv/flotilla/internal/routing"
 )
 
 // history records all operations of the clients and their responses.

@@ -11,9 +11,9 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
-	"github.com/flotilla-kv/flotilla/internal/ops/backup"
-	"github.com/flotilla-kv/flotilla/internal/ops/standby"
+	"github.com/flotilla-kv/flotilla/internal/backup"
+	"github.com/flotilla-kv/flotilla/internal/backup/standby"
+	"github.com/flotilla-kv/flotilla/internal/protocol/mapcodec"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/goredis"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"

@@ -12,9 +12,9 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/backup"
+	"github.com/flotilla-kv/flotilla/internal/backup/importer"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
-	"github.com/flotilla-kv/flotilla/internal/ops/backup"
-	"github.com/flotilla-kv/flotilla/internal/ops/importer"
 )
 
 // pausedNodes calls beforeRequest ahead of each request that closes, opens or loads a group. The request waits until

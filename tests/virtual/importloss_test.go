@@ -13,7 +13,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/ops/importer"
+	"github.com/flotilla-kv/flotilla/internal/backup/importer"
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 

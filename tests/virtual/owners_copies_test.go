@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/backup"
 	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
-	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )

@@ -13,9 +13,9 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/flotilla-kv/flotilla/internal/ops/backup"
-	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
-	"github.com/flotilla-kv/flotilla/internal/ops/standby"
+	"github.com/flotilla-kv/flotilla/internal/backup"
+	"github.com/flotilla-kv/flotilla/internal/backup/repository"
+	"github.com/flotilla-kv/flotilla/internal/backup/standby"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 

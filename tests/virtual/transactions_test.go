@@ -25,7 +25,7 @@ const (
 	// docs/reference/faults.md, Transactions.
 	lockedMax = 1500 * time.Millisecond
 	// releasedMax is how long keys may stay locked after a client has given up on its transaction. The docs give no
-	// figure, so it is the time for which the client tries to release the keys: releaseTimeout of client/routing.
+	// figure, so it is the time for which the client tries to release the keys: releaseTimeout of internal/routing.
 	releasedMax = time.Second
 	// retriesMax is "retries a command for up to 2.5 seconds" in docs/redis.md, plus one round trip to the node.
 	retriesMax = 2500*time.Millisecond + 2*memnet.Latency

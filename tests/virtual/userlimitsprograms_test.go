@@ -18,10 +18,10 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/base/admit/userlimit"
 	"github.com/flotilla-kv/flotilla/internal/etcd/lockpb"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/internal/flow/admit/userlimit"
 )
 
 // The tests in this file send what libraries send. A limit may slow them, but must leave nothing broken.

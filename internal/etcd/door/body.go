@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/admit"
-	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
+	"github.com/flotilla-kv/flotilla/internal/flow/admit"
+	"github.com/flotilla-kv/flotilla/internal/flow/admit/admitrpc"
 )
 
 // admittedBody reads the body of a JSON call. It asks for memory when a message exceeds the connection's allowance.

@@ -8,9 +8,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/flotilla-kv/flotilla/internal/base/admit"
-	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/flow/admit"
+	"github.com/flotilla-kv/flotilla/internal/flow/admit/admitrpc"
 )
 
 // The size of a reply is not known in advance, so a call sends the leader a size limit. If the leader's response is

@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 
-	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/flow/admit/admitrpc"
 )
 
 // Protocols lists the ALPN protocols that the TLS configuration should offer. HTTP/1.1 comes first, so that only gRPC

@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/flotilla-kv/flotilla/internal/base/admit/userlimit"
+	"github.com/flotilla-kv/flotilla/internal/flow/admit/userlimit"
 )
 
 // A user's limits are stored as two rules, which Redis does not have. User.Rules leaves them out, and the rule "reset"

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/base/admit/userlimit"
+	"github.com/flotilla-kv/flotilla/internal/flow/admit/userlimit"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/flotilla-kv/flotilla/internal/base/admit/userlimit"
+	"github.com/flotilla-kv/flotilla/internal/flow/admit/userlimit"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 

@@ -11,8 +11,8 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/flotilla-kv/flotilla/internal/base/admit/userlimit"
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/flow/admit/userlimit"
+	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
 // Default is the user of clients that give no user name. It always exists.

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
 // Kind says what a clear deletes. Its values are stored, and appear in JSON.

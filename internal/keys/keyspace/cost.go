@@ -1,6 +1,6 @@
 package keyspace
 
-import "github.com/flotilla-kv/flotilla/internal/base/limits"
+import "github.com/flotilla-kv/flotilla/internal/protocol/limits"
 
 // A program (a command, a transaction or a script) has two limits. Its work is the size of the values that it reads,
 // writes and returns. Its allocated bytes are the additional memory that it needs, which matters because a small key or

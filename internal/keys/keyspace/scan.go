@@ -6,7 +6,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // scanPageMin is the minimum number of elements in a page of a scan. In this file, a page is the reply to one scan

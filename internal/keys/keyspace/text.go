@@ -3,8 +3,8 @@ package keyspace
 import (
 	"bytes"
 
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
+	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
 // largeString is a string with pages; see package largestring. Its pages are separate keys, like those of collections.

@@ -14,7 +14,7 @@ import (
 	"encoding/binary"
 	"iter"
 
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
 var (

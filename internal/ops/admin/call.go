@@ -13,10 +13,10 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/orders"
-	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/protocol/orders"
+	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 )
 
 // CallTimeout limits a call to the cluster, including all attempts at different servers.

@@ -3,7 +3,7 @@ package admin
 import (
 	"google.golang.org/grpc"
 
-	"github.com/flotilla-kv/flotilla/internal/base/reach"
+	"github.com/flotilla-kv/flotilla/internal/network/reach"
 )
 
 // Login is a user with its password. The zero value means that a client does not log in.

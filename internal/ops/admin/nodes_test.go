@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/reach"
+	"github.com/flotilla-kv/flotilla/internal/network/reach"
 )
 
 func TestTheRunningNodeIsExpectedAtASharedAddress(t *testing.T) {

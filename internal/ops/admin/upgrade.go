@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
+	levels "github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // callUpgrade requests the feature levels, and raises the cluster's level if r says so. Release 0.1.0 lacks

@@ -19,7 +19,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/refusals"
+	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 )
 
 const (

@@ -4,8 +4,8 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/base/concern"
 	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
 )
 
 // State is the data that the page shows. Map keys are IDs, which JSON encodes as strings. Times are Unix milliseconds

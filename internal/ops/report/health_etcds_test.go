@@ -7,7 +7,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
 )
 
 func TestThousandsOfFullEtcdsTakeFewLines(t *testing.T) {

@@ -3,11 +3,11 @@ package commands
 import (
 	"strings"
 
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // hashExpiryFamily returns the commands for expiring hash fields, which are newer than Redis 7.0. If Redis 8 and Valkey

@@ -3,9 +3,9 @@ package commands
 import (
 	"math"
 
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
 // replyList collects the elements of a reply whose length depends on the data, or on a count.

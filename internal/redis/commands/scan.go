@@ -3,10 +3,10 @@ package commands
 import (
 	"strconv"
 
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/glob"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // scanCountDefault is the COUNT of a scan if none is given.

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 )
 
 // DialOption returns an option for client.GRPCDialer. It calls the function shouldLose, from any goroutine, for each

@@ -1,5 +1,5 @@
 // Package announcer implements the service Leaders, with which clients follow elections and hand-offs. Package
-// internal/keys/leaders has the rules.
+// internal/protocol/leaders has the rules.
 //
 // A [Server] announces what the node's own replicas know. While a client listens, it also listens to all other nodes
 // that have replicas, and passes their announcements on. Without listeners it only keeps the hand-offs that the shard map

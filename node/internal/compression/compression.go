@@ -10,8 +10,8 @@ import (
 	"github.com/klauspost/compress/zstd"
 	"google.golang.org/grpc/mem"
 
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
-	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
+	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 )
 
 // The format; see the package's documentation.

@@ -10,8 +10,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 )
 
 func TestEventsNameOnlyWhatTheCallerMayRead(t *testing.T) {

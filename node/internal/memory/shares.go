@@ -3,7 +3,7 @@ package memory
 import (
 	"github.com/cockroachdb/pebble/v2"
 
-	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/flow/admit"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 )
 

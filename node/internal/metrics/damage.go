@@ -4,7 +4,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+	"github.com/flotilla-kv/flotilla/internal/storage/filecheck"
 	"github.com/flotilla-kv/flotilla/node/internal/findings"
 	"github.com/flotilla-kv/flotilla/raft"
 )

@@ -1,6 +1,6 @@
 package metrics
 
-import "github.com/flotilla-kv/flotilla/internal/base/disk"
+import "github.com/flotilla-kv/flotilla/internal/storage/disk"
 
 // ExportDisk exports the space on the disk of the data dir. refusedWrites counts the writes that were refused for lack of
 // space.

@@ -4,7 +4,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/flotilla-kv/flotilla/internal/base/requests"
-	"github.com/flotilla-kv/flotilla/resp"
+	"github.com/flotilla-kv/flotilla/internal/redis/resp"
 )
 
 // requestCollector exports the requests of clients at each port. It includes no key names,

@@ -4,8 +4,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
+	"github.com/flotilla-kv/flotilla/internal/redis/resp"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
-	"github.com/flotilla-kv/flotilla/resp"
 	"github.com/flotilla-kv/flotilla/shardkv"
 )
 

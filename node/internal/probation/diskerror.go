@@ -10,9 +10,9 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/flotilla-kv/flotilla/internal/base/datadir"
-	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/storage/datadir"
+	"github.com/flotilla-kv/flotilla/internal/storage/disk"
 )
 
 // If a disk error has stopped a node, the node does not count as healthy after its restart. It is put on probation at

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/storage/filecheck"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 

@@ -7,11 +7,11 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/follow"
+	"github.com/flotilla-kv/flotilla/internal/redis/resp"
 	"github.com/flotilla-kv/flotilla/node/internal/ownclient"
 	"github.com/flotilla-kv/flotilla/node/internal/shortcut"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
-	"github.com/flotilla-kv/flotilla/resp"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )

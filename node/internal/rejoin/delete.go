@@ -8,8 +8,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/flotilla-kv/flotilla/internal/base/datadir"
-	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/storage/datadir"
+	"github.com/flotilla-kv/flotilla/internal/storage/disk"
 )
 
 // DeleteData deletes a node's data, so that the next start in this data dir makes a new node. The

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/base/datadir"
+	"github.com/flotilla-kv/flotilla/internal/storage/datadir"
 )
 
 // Two processes may see the mark at the same time. The slower one must not delete the data of the new node that the

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/concern"
 	"github.com/flotilla-kv/flotilla/internal/base/process"
+	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
 )
 
 // vitalsEvery is the shortest time between two samples.

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // EventID numbers the event log.

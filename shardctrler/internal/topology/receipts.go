@@ -10,7 +10,7 @@ import (
 )
 
 // From feature level 4 on, an order (an operator's command) takes effect once, and never after a later order on its
-// subject. The config group keeps the outcome of each order as a numbered receipt. Package internal/base/orders
+// subject. The config group keeps the outcome of each order as a numbered receipt. Package internal/protocol/orders
 // describes what the sender of an order does.
 
 // receiptsMax is how many receipts are kept. If more orders are decided between two attempts of an order, its sender

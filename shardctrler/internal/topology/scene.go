@@ -8,7 +8,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // Scene holds all inputs of a decision: the state and what the planner observed. It is stored with the

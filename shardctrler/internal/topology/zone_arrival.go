@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // ZonePauseMax is the longest pause between two nodes of a rolling restart that introduces zones. All replicas must

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
 // If a script calls KEYS or SCAN, the leader lists the keys of all shards, and runs the script again. Shards are listed

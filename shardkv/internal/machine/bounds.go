@@ -3,8 +3,8 @@ package machine
 import (
 	"fmt"
 
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
 // These constants are used to estimate the cost of a request. The estimate is checked against the limits before the

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // wantAnswer applies a command, and checks the answer's code and that its message contains wantText.

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // TestADatabaseIsClearedWhileItsShardMoves checks that FLUSHDB spares the other databases. If they are empty, it can

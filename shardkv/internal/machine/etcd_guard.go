@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // A virtual etcd is a whole key space in one key, which a cleanup script must not delete by accident. From level 9 on, an

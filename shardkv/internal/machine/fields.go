@@ -3,8 +3,8 @@ package machine
 import (
 	"encoding/binary"
 
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // putHashWithExpiringField returns a put of a hash whose first field expires at the time fieldExpiry.

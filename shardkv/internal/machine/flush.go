@@ -2,7 +2,7 @@ package machine
 
 import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // From level 4 on, a clear of all keys or of database 0 keeps the virtual etcds, which are the key spaces that are

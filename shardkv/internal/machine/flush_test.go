@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // TestAFlushSparesEtcds checks that FLUSHALL and FLUSHDB leave virtual etcds alone, the key spaces that are served

@@ -3,7 +3,7 @@ package machine
 import (
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/base/frame"
+	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
 )
 
 // TestAFrameWritesNoShardThatHasLeft hands a shard off after the leader has accepted a frame for it. Simulations rarely

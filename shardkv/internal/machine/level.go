@@ -3,7 +3,7 @@ package machine
 import (
 	"fmt"
 
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // raiseLevel raises the feature level of the group, which determines how entries are applied. It never lowers the

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // fillForLargeClear writes some keys, and returns clears of them that together are large.

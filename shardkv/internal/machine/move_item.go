@@ -3,7 +3,7 @@ package machine
 import (
 	"encoding/binary"
 
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
 // MoveItem is the unit in which a moving shard is copied: a key, a recorded answer, an ended session or a cleared span.

@@ -5,9 +5,9 @@ import (
 	"math"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/lockqueue"
 	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // TestOwnersAtBothLevels checks what level 6 changes for the records and keys of owners, and that level 5 is unchanged.

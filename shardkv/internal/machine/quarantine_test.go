@@ -3,7 +3,7 @@ package machine
 import (
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // servedMove returns a move whose target has the given level, and has just begun to serve the shard.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
 // releasedLimits has the limits and costs that decide what an entry does, each with its released value. Most are too

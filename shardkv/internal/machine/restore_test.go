@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // TestALoadChangesNoKeyOfAnOpenGroup checks that from level 5 on, a Load into an open group cannot change an existing

@@ -3,7 +3,7 @@ package machine
 import (
 	"cmp"
 
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // Standby is the replication progress of one group in a standby cluster. It lets the standby take over even if both the

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 

@@ -3,7 +3,7 @@ package moves
 import (
 	"maps"
 
-	"github.com/flotilla-kv/flotilla/internal/base/copyrate"
+	"github.com/flotilla-kv/flotilla/internal/flow/copyrate"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/copyrate"
+	"github.com/flotilla-kv/flotilla/internal/flow/copyrate"
 )
 
 // rateBurst makes up for timers that fire late. At a high rate a page is due every few milliseconds.

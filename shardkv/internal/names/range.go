@@ -3,7 +3,7 @@ package names
 import (
 	"strings"
 
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
 // End is above all names. It is the upper bound of a range that has no end.

@@ -6,9 +6,9 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/frame"
-	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/lockqueue"
+	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
+	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 )
 
 // Commands returns what requests count against the rate of their user: one for each operation, or for each command of

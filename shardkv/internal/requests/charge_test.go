@@ -4,9 +4,9 @@ import (
 	"testing"
 
 	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/frame"
-	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
+	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
+	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 )
 
 func frameOfEmptyCommands(n int) (encoded []byte) {

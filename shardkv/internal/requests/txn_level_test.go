@@ -3,7 +3,7 @@ package requests
 import (
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 

@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
+	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 )
 
 // PrepareUnrouted validates a request that names no group, and describes its Redis commands as the Go client would. So

@@ -6,7 +6,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/pace"
+	"github.com/flotilla-kv/flotilla/internal/flow/pace"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )

@@ -3,7 +3,7 @@ package watches
 import (
 	"context"
 
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
 // Room is the admission control of a watch. It grants memory and CPU time, each until the next message is sent.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )

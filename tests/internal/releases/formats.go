@@ -21,12 +21,12 @@ var Formats = []Format{
 	{"shardkv/internal/machine/record.go storedVersionWithLevel", "4", "0.2.0"},
 	{"shardctrler/internal/topology/records.go recordVersion", "3", "0.1.0"},
 	{"shardctrler/internal/topology/codec_command.go commandVersion", "2", "0.1.0"},
-	{"internal/base/protocol/highest.go highest", "Level2", "0.2.0"}, // the feature level in FORMAT
-	{"internal/base/protocol/highest.go highest", "Level3", "0.3.0"},
-	{"internal/base/protocol/highest.go highest", "Level4", "0.4.0"},
-	{"internal/base/protocol/highest.go highest", "Level5", "0.5.0"},
-	{"internal/base/protocol/highest.go highest", "Level6", "0.6.0"},
-	{"internal/base/protocol/highest.go highest", "Level7", "0.7.0"},
-	{"internal/base/protocol/highest.go highest", "Level8", "0.8.0"},
-	{"internal/base/protocol/highest.go highest", "Level9", "0.9.0"},
+	{"internal/protocol/highest.go highest", "Level2", "0.2.0"}, // the feature level in FORMAT
+	{"internal/protocol/highest.go highest", "Level3", "0.3.0"},
+	{"internal/protocol/highest.go highest", "Level4", "0.4.0"},
+	{"internal/protocol/highest.go highest", "Level5", "0.5.0"},
+	{"internal/protocol/highest.go highest", "Level6", "0.6.0"},
+	{"internal/protocol/highest.go highest", "Level7", "0.7.0"},
+	{"internal/protocol/highest.go highest", "Level8", "0.8.0"},
+	{"internal/protocol/highest.go highest", "Level9", "0.9.0"},
 }

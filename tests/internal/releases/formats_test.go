@@ -16,7 +16,7 @@ import (
 )
 
 // formatDirs lists the packages that define on-disk and log formats.
-var formatDirs = []string{"raft", "raft/multiraft", "raft/logstore", "raft/statestore", "internal/base/disk", "internal/keys/mapcodec", "internal/base/protocol",
+var formatDirs = []string{"raft", "raft/multiraft", "raft/logstore", "raft/statestore", "internal/storage/disk", "internal/protocol/mapcodec", "internal/protocol",
 	"shardkv/internal/machine", "shardctrler/internal/topology"}
 
 // formatName matches the names of constants that hold format versions.

@@ -70,12 +70,12 @@ var limits = []limit{
 	{"shardkv/internal/watches", "PageBytes", "1"},
 	{"shardkv/internal/watches", "PieceBytes", "64"},
 
-	{"client/routing", "abandonedMax", "1"},
-	{"client/routing", "windowMax", "2"},
+	{"internal/routing", "abandonedMax", "1"},
+	{"internal/routing", "windowMax", "2"},
 
-	{"internal/base/limits", "MergedOpsMax", "2"},
-	{"internal/base/limits", "MergedValuesMax", "2"},
-	{"internal/base/limits", "MergedBytesMax", "40"},
+	{"internal/protocol/limits", "MergedOpsMax", "2"},
+	{"internal/protocol/limits", "MergedValuesMax", "2"},
+	{"internal/protocol/limits", "MergedBytesMax", "40"},
 }
 
 func main() {

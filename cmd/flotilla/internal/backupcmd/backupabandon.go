@@ -7,9 +7,9 @@ import (
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
-	"github.com/flotilla-kv/flotilla/internal/ops/backup"
-	"github.com/flotilla-kv/flotilla/internal/ops/importer"
-	"github.com/flotilla-kv/flotilla/internal/ops/standby"
+	"github.com/flotilla-kv/flotilla/internal/backup"
+	"github.com/flotilla-kv/flotilla/internal/backup/importer"
+	"github.com/flotilla-kv/flotilla/internal/backup/standby"
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 

@@ -5,9 +5,9 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/backup"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearwire"
-	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 )
 
 func TestWhichClearsPrecedeARestore(t *testing.T) {

@@ -7,8 +7,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
-	"github.com/flotilla-kv/flotilla/internal/base/unnamed"
-	"github.com/flotilla-kv/flotilla/internal/ops/exporter"
+	"github.com/flotilla-kv/flotilla/internal/backup/exporter"
+	"github.com/flotilla-kv/flotilla/internal/storage/unnamed"
 )
 
 func NewExportCommand() *cobra.Command {

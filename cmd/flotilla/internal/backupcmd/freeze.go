@@ -6,7 +6,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
-	"github.com/flotilla-kv/flotilla/internal/ops/standby"
+	"github.com/flotilla-kv/flotilla/internal/backup/standby"
 )
 
 func NewFreezeCommand(g *cli.Globals) *cobra.Command {

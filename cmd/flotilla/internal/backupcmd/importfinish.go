@@ -4,7 +4,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
-	"github.com/flotilla-kv/flotilla/internal/ops/importer"
+	"github.com/flotilla-kv/flotilla/internal/backup/importer"
 )
 
 func newImportFinishCommand(g *cli.Globals) *cobra.Command {

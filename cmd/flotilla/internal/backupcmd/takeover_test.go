@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/backup"
 )
 
 func TestNoLossIsPromisedOnlyAfterAnObservedFreeze(t *testing.T) {

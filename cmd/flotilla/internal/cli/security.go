@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
-	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/network/tlsfiles"
 )
 
 // tlsFlags lists the TLS flags of every command, with the environment variables that supply their defaults.

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"fmt"
 
-	nodeprotocol "github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/version"
+	nodeprotocol "github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 type VersionJSON struct {

@@ -15,8 +15,8 @@ import (
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/devcontrol"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/serve"
-	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/storage/datadir"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 

@@ -13,8 +13,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/privatedir"
-	"github.com/flotilla-kv/flotilla/internal/base/datadir"
-	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/storage/datadir"
+	"github.com/flotilla-kv/flotilla/internal/storage/disk"
 )
 
 const (

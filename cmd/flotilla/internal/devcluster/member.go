@@ -10,8 +10,8 @@ import (
 	"path/filepath"
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/serve"
-	"github.com/flotilla-kv/flotilla/internal/base/datadir"
-	"github.com/flotilla-kv/flotilla/internal/base/plug"
+	"github.com/flotilla-kv/flotilla/internal/network/plug"
+	"github.com/flotilla-kv/flotilla/internal/storage/datadir"
 	"github.com/flotilla-kv/flotilla/node"
 )
 

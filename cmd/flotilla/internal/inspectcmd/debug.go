@@ -15,9 +15,9 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
-	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/bundle"
+	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 )
 
 func NewDebugCommand(g *cli.Globals) *cobra.Command {

@@ -12,8 +12,8 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
-	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	levels "github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 func NewSlowCommand(g *cli.Globals) *cobra.Command {

@@ -8,11 +8,11 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
-	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/goal"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
-	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	levels "github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
 func newMaintainCommand(g *cli.Globals) *cobra.Command {

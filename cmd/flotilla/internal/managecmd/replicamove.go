@@ -8,9 +8,9 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
-	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/goal"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
-	"github.com/flotilla-kv/flotilla/internal/ops/goal"
+	levels "github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 func newMoveReplicaCommand(g *cli.Globals) *cobra.Command {

@@ -12,13 +12,13 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
-	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
-	"github.com/flotilla-kv/flotilla/internal/base/shardlist"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/goal"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/planfile"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/shardlist"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
-	"github.com/flotilla-kv/flotilla/internal/ops/goal"
-	"github.com/flotilla-kv/flotilla/internal/ops/planfile"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	levels "github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 func newShardMoveCommand(g *cli.Globals) *cobra.Command {

@@ -11,9 +11,9 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
-	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	levels "github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 func NewUpgradeCommand(g *cli.Globals) *cobra.Command {

@@ -11,10 +11,10 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
-	"github.com/flotilla-kv/flotilla/internal/base/refusals"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/goal"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/partitions"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
-	"github.com/flotilla-kv/flotilla/internal/ops/goal"
-	"github.com/flotilla-kv/flotilla/internal/ops/partitions"
+	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 )
 
 func NewPartitionsCommand(g *cli.Globals) *cobra.Command {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/devcluster"
-	"github.com/flotilla-kv/flotilla/internal/base/hosts"
+	"github.com/flotilla-kv/flotilla/internal/network/hosts"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 

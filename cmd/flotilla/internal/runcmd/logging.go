@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/grpclog"
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
-	"github.com/flotilla-kv/flotilla/internal/ops/logqueue"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/logqueue"
 )
 
 // logFlags holds the flags that configure a server's log.

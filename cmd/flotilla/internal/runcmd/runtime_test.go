@@ -3,7 +3,7 @@ package runcmd
 import (
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/base/cgroup"
+	"github.com/flotilla-kv/flotilla/internal/flow/cgroup"
 	"github.com/flotilla-kv/flotilla/node"
 )
 

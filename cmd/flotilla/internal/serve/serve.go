@@ -7,7 +7,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/ops/logqueue"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/logqueue"
 	"github.com/flotilla-kv/flotilla/node"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )

@@ -11,12 +11,12 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
-	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
-	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/ops/userfile"
+	"github.com/flotilla-kv/flotilla/internal/protocol/mapcodec"
+	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 )
 
 func NewUserCommand(g *cli.Globals) *cobra.Command {

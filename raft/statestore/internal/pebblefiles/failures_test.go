@@ -5,7 +5,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/storage/disk"
 )
 
 func TestAFullTableDoesNotStopTheStore(t *testing.T) {

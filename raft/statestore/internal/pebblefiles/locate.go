@@ -12,7 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/sstable/colblk"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+	"github.com/flotilla-kv/flotilla/internal/storage/filecheck"
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 

@@ -13,7 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/atomicfs"
 
-	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+	"github.com/flotilla-kv/flotilla/internal/storage/filecheck"
 )
 
 // A manifest consists of blocks, which are filled with chunks. A chunk has a checksum (4 bytes), a length (2), a

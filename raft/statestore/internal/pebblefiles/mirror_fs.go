@@ -12,8 +12,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/flotilla-kv/flotilla/internal/base/disk"
-	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+	"github.com/flotilla-kv/flotilla/internal/storage/disk"
+	"github.com/flotilla-kv/flotilla/internal/storage/filecheck"
 )
 
 // Pebble reads its manifest and its options only when it opens, and cannot be told to write them again. So the store

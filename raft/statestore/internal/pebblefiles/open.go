@@ -12,8 +12,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/atomicfs"
 
-	"github.com/flotilla-kv/flotilla/internal/base/disk"
-	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+	"github.com/flotilla-kv/flotilla/internal/storage/disk"
+	"github.com/flotilla-kv/flotilla/internal/storage/filecheck"
 )
 
 // ReadFormat returns the content of the marker with the format of the store in a directory. It fails if the directory

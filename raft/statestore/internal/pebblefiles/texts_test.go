@@ -8,7 +8,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
-	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/storage/disk"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 

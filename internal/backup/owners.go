@@ -1,0 +1,82 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
+	"github.com/flotilla-kv/flotilla/internal/keys/presence"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
+)
+
+// A whole restore and a standby copy the records of owners along with their keys, so these keys end in the new cluster
+// too. A restore of selected keys copies no owners, and therefore must not copy their keys. Neither does it copy the keys
+// of package presence, because the cluster may have given their locks and partitions to others.
+
+// ownedKeys finds the keys of a backup that belong to a running program, and their pages.
+type ownedKeys struct {
+	backup *rebuild.Cluster
+	// lastKey is the key of the last page, and lastExpiry is its expiry.
+	lastKey    []byte
+	lastExpiry int64
+}
+
+func (o *ownedKeys) contains(r rebuild.Record) (isOwned bool, err error) {
+	// Of the records that are named like pages, only receipts expire. They do not end with their key.
+	if !keyname.IsPage(r.Name) || r.Expires != 0 {
+		return o.isOwned(r.Name, r.Expires)
+	}
+	if key := keyname.Owner(r.Name); !bytes.Equal(key, o.lastKey) {
+		o.lastKey = bytes.Clone(key)
+		if o.lastExpiry, _, err = o.backup.Expiry(key); err != nil {
+			return false, err
+		}
+	}
+	return o.isOwned(o.lastKey, o.lastExpiry)
+}
+
+func (o *ownedKeys) isOwned(name []byte, expiry int64) (bool, error) {
+	if presence.Is(name, expiry) {
+		return true, nil
+	}
+	return o.backup.IsOwned(name, expiry)
+}
+
+// mayIgnore reports whether a key of the cluster is owned, and a restore of selected keys writes no key of that name.
+func (o *ownedKeys) mayIgnore(k *flotillav1.KeyDigest) (bool, error) {
+	if presence.Is(k.GetName(), k.GetExpireAt()) {
+		return true, nil
+	}
+	if !ownership.IsMark(k.GetName(), k.GetExpireAt()) {
+		return false, nil
+	}
+	expiry, exists, err := o.backup.Expiry(k.GetName())
+	hasExpired := expiry != 0 && expiry <= time.Now().UnixMilli()
+	if err != nil || !exists || hasExpired {
+		return err == nil, err
+	}
+	return o.backup.IsOwned(k.GetName(), expiry)
+}
+
+// checkLevelForOwners returns an error if one of the records is that of an owner, and the cluster would never end it.
+func (l *Loader) checkLevelForOwners(ctx context.Context, records []*flotillav1.LoadRecord) error {
+	isOwnership := func(r *flotillav1.LoadRecord) bool { return keyname.IsOwnership(r.GetName()) }
+	if l.supportsOwners.Load() || !slices.ContainsFunc(records, isOwnership) {
+		return nil
+	}
+	m, err := l.cluster.Map(ctx)
+	if err != nil {
+		return err
+	}
+	if m.Level < protocol.Level6 {
+		return errors.New(ownership.LevelRefusal)
+	}
+	l.supportsOwners.Store(true)
+	return nil
+}

@@ -1,0 +1,98 @@
+package resp
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// ClusterClock tells the time of a cluster.
+type ClusterClock interface {
+	// At converts now, a reading of this machine's clock, to the cluster's time in Unix milliseconds.
+	At(now time.Time) int64
+}
+
+// machineClock is the clock of this machine.
+type machineClock struct{}
+
+func (machineClock) At(now time.Time) int64 { return now.UnixMilli() }
+
+// cluster provides the cluster's time, shard count and feature level.
+type cluster struct {
+	backend Backend
+	clock   ClusterClock
+	// cachedSharding caches the sharding, which never changes.
+	cachedSharding atomic.Pointer[shardmap.Sharding]
+	// cachedLevel caches the feature level, which never decreases.
+	cachedLevel atomic.Uint32
+}
+
+// now is the time that decides when keys expire, with the precision of this machine's clock.
+func (c *cluster) now() time.Time {
+	now := time.Now()
+	return now.Add(time.Duration(c.clock.At(now)-now.UnixMilli()) * time.Millisecond)
+}
+
+// shards is the number of shards, 0 if it is not known yet.
+func (c *cluster) shards() int { return c.sharding().Shards }
+
+// sharding returns how keys are assigned to shards. It is zero if that is not known yet.
+func (c *cluster) sharding() shardmap.Sharding {
+	if s := c.cachedSharding.Load(); s != nil {
+		return *s
+	}
+	m := c.backend.Map()
+	if m == nil || len(m.Shards) == 0 {
+		return shardmap.Sharding{}
+	}
+	c.cachedSharding.Store(new(m.Sharding()))
+	return m.Sharding()
+}
+
+// level is the feature level, 0 if it is not known yet.
+func (c *cluster) level() uint32 {
+	if level := c.cachedLevel.Load(); level == protocol.Highest {
+		return level
+	}
+	m := c.backend.Map()
+	if m == nil {
+		return 0
+	}
+	c.cachedLevel.Store(m.Level)
+	return m.Level
+}
+
+// requestMax returns how many operations and bytes a request may have.
+func (c *cluster) requestMax() (ops, bytes int) { return limits.RequestLimitsAt(c.level()) }
+
+// allowsCrossShard reports whether a request may have keys in several shards.
+func (c *cluster) allowsCrossShard() bool { return c.level() >= protocol.Level2 }
+
+// frameGroup returns the group of a shard. It returns 0 if the feature level is too low to send the commands for
+// different shards of a group together, as a frame or as a request with Request.Spread set.
+func (c *cluster) frameGroup(shard shardmap.ShardID) raft.GroupID {
+	if m := c.backend.Map(); m != nil && m.Level >= protocol.Level3 {
+		return m.Shards[shard].Group
+	}
+	return 0
+}
+
+// groups returns the groups that serve the shards, or nil for a single shard. The result determines which commands may
+// share a request.
+func (c *cluster) groups(shards []shardmap.ShardID) []raft.GroupID {
+	m := c.backend.Map()
+	if len(shards) < 2 || m == nil {
+		return nil
+	}
+	groups := make([]raft.GroupID, len(shards))
+	for i, shard := range shards {
+		groups[i] = m.Shards[shard].Group
+	}
+	slices.Sort(groups)
+	return slices.Compact(groups)
+}

@@ -1,0 +1,100 @@
+package resp
+
+import (
+	"bytes"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/hashslot"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/redis/resp/internal/finder"
+)
+
+// coverage selects the keys that a keyspace command such as SCAN reports. Clients of the finder port combine the
+// replies of all nodes, so all nodes must partition the keys by the same rule, even if they run different releases.
+type coverage uint8
+
+const (
+	allKeys coverage = iota
+	// ownShards covers this node's share of the shards. It is the only rule that release 0.3.0 supports.
+	ownShards
+	// ownSlots covers this node's hash slots, as in Redis Cluster.
+	ownSlots
+)
+
+// coverage returns the rule for the job's command. pattern may be nil.
+func (j *job) coverage(pattern []byte) coverage {
+	switch {
+	case j.c.finder == nil || !j.cmd.Reads():
+		return allKeys
+	case j.is("dbsize"):
+		return ownShards
+	case j.c.server.level() >= protocol.Level4:
+		return ownSlots
+	case hasLiteralTag(pattern) && j.c.mailbox.reportsKey(pattern):
+		// Some clients ask only the node that owns the tag's hash slot, so that node must report all matching keys.
+		// Clients that ask all nodes may then get a key twice.
+		return allKeys
+	}
+	return ownShards
+}
+
+// includesKey reports whether the reply should include a key that the scan has found.
+func (j *job) includesKey(c coverage, key []byte) bool {
+	if c != ownSlots || j.c.mailbox.reportsKey(key) {
+		return true
+	}
+	// SCAN may repeat keys, but must not miss any.
+	return j.is("scan") && j.c.roster().HasGivenAway(hashslot.Slot(key), time.Now())
+}
+
+// share is what a command on all keys covers. A scan keeps its share even if the cluster's feature level rises.
+type share struct {
+	coverage coverage
+	// The command reads the shards from first to end, exclusive.
+	first, end int
+	// roster is the slot assignment that a scan has used so far. It is nil unless the coverage is ownSlots.
+	roster *finder.Roster
+}
+
+// shareOf returns the share for a rule. If it returns false, the reply is an error.
+func (j *job) shareOf(c coverage) (_ share, ok bool) {
+	s := share{coverage: c, end: j.shards()} // This call waits for the first shard map.
+	switch {
+	case s.end == 0 || j.c.server.backend.Map() == nil:
+		return share{}, j.failed(errNoShards)
+	case c == ownShards:
+		s.first, s.end = j.c.roster().OwnRange(s.end)
+	case c == ownSlots:
+		s.roster = j.c.roster()
+	}
+	return s, true
+}
+
+// followSlots updates the roster of a scan of this node's slots. It returns false if slots with keys of the prefix have
+// moved, possibly to a node that the client has scanned already, or does not know. SCAN may repeat keys, but must not miss
+// any. So the scan must then start over and cover all keys, which happens at most once.
+func (s *share) followSlots(j *job, prefix []byte) bool {
+	if s.roster == nil || s.roster == j.c.roster() {
+		return true
+	}
+	newRoster := j.c.roster()
+	from := 0
+	to := hashslot.Count
+	if hasLiteralTag(prefix) { // All keys of the scan are in one slot.
+		from = hashslot.Slot(prefix)
+		to = from + 1
+	}
+	for slot := from; slot < to; slot++ {
+		if !s.roster.HasSameOwner(newRoster, slot) {
+			return false
+		}
+	}
+	s.roster = newRoster
+	return true
+}
+
+// hasLiteralTag reports whether a pattern has a {tag} without wildcards.
+func hasLiteralTag(pattern []byte) bool {
+	tag := hashslot.Tag(pattern)
+	return len(tag) > 0 && !bytes.ContainsAny(tag, `*?[\`)
+}

@@ -1,0 +1,150 @@
+package resp
+
+import (
+	"sync/atomic"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/flow/admit"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+)
+
+// Limits of the messages that wait for a subscribed client, as in Redis. Beyond them, the client is disconnected.
+const (
+	inboxBytesMax = 32 << 20
+	// inboxBytesSoft may be exceeded for at most inboxSoftTime.
+	inboxBytesSoft = 8 << 20
+	inboxSoftTime  = time.Minute
+	// messageBytes is the overhead that a message adds to inbox.bytes, which the limits above apply to.
+	messageBytes = 64
+)
+
+// entryBytes is what the pool counts for each inbox that holds a message, besides the shared message itself.
+const entryBytes = 32
+
+// message is an encoded message. The inboxes of all its receivers share it, so the pool counts it once.
+type message struct {
+	bytes      []byte
+	inboxCount atomic.Int32
+}
+
+// inbox queues the messages for a client. Messages may overtake incomplete replies, but not an announced reply: one
+// that pipe.announce has marked, such as the confirmation of a subscription. The pipe's lock guards the inbox.
+type inbox struct {
+	pool     *pool
+	owner    *admit.Owner
+	messages []waitingMessage
+	// bytes is the size of the queued messages and of those being written.
+	bytes int
+	// aboveSoftSince is when bytes rose above inboxBytesSoft, or zero if it is within that limit.
+	aboveSoftSince time.Time
+	// overflowed is true if the client is being disconnected for reading too slowly.
+	overflowed bool
+
+	// announced counts the replies marked by pipe.announce.
+	announced uint64
+	// confirmed counts the announced replies that the writer has taken.
+	confirmed uint64
+}
+
+// waitingMessage is a queued message. repliesBefore is the number of announced replies that must be written first, so
+// the message waits until inbox.confirmed has reached that number.
+type waitingMessage struct {
+	*message
+	repliesBefore uint64
+}
+
+// add adds a message. It returns false if the client has to be disconnected because it reads too slowly. That happens
+// only once: later messages are dropped, and add returns true for them.
+func (in *inbox) add(msg *message) bool {
+	if in.overflowed {
+		return true
+	}
+	size := len(msg.bytes) + messageBytes
+	// All inboxes share a memory budget. One inbox may hold as much as is left of that budget, so the clients with the
+	// fullest inboxes are disconnected first. Once the budget is used up, the limit falls slowly, so that one huge
+	// message does not disconnect the subscribers of other channels.
+	budgetLeft := in.pool.share() - int(in.pool.messages.Load())
+	limit := min(inboxBytesMax, max(budgetLeft, (budgetLeft+in.pool.share())/32, in.owner.Allowance()))
+	// If the inboxes hold more than twice their budget, refuse a large new message even for an empty inbox.
+	isFlood := budgetLeft < -in.pool.share() && size > limit && msg.inboxCount.Load() == 0
+	in.overflowed = isFlood || in.tooSlow(in.bytes+size, limit, time.Now())
+	if in.overflowed {
+		return false
+	}
+	in.bytes += size
+	in.pool.messages.Add(entryBytes)
+	if msg.inboxCount.Add(1) == 1 {
+		in.pool.holdMessage(len(msg.bytes))
+	}
+	in.messages = append(in.messages, waitingMessage{msg, in.announced})
+	return true
+}
+
+// tooSlow reports whether the inbox would exceed its limits if it grew to the given size. An empty inbox accepts one
+// message that is larger than limit.
+func (in *inbox) tooSlow(bytes, limit int, now time.Time) bool {
+	switch {
+	case bytes <= inboxBytesSoft:
+		in.aboveSoftSince = time.Time{}
+	case in.aboveSoftSince.IsZero():
+		in.aboveSoftSince = now
+	case now.Sub(in.aboveSoftSince) > inboxSoftTime:
+		return true
+	}
+	return bytes > limit && in.bytes > 0
+}
+
+// hasDue reports whether the writer may take a message.
+func (in *inbox) hasDue() bool {
+	return in != nil && len(in.messages) > 0 && in.messages[0].repliesBefore <= in.confirmed
+}
+
+// popDue removes and returns all messages that the writer may take.
+func (in *inbox) popDue() (messages []*message) {
+	for in.hasDue() {
+		messages = append(messages, in.messages[0].message)
+		in.messages[0].message = nil
+		in.messages = in.messages[1:]
+	}
+	if len(in.messages) == 0 {
+		in.messages = nil
+	}
+	return messages
+}
+
+// release stops counting messages that were written or dropped.
+func (in *inbox) release(messages []*message) {
+	in.pool.messages.Add(-entryBytes * int64(len(messages)))
+	for _, msg := range messages {
+		in.bytes -= len(msg.bytes) + messageBytes
+		if msg.inboxCount.Add(-1) == 0 {
+			in.pool.holdMessage(-len(msg.bytes))
+		}
+	}
+}
+
+// close drops the messages that wait.
+func (in *inbox) close() {
+	if in == nil {
+		return
+	}
+	for _, msg := range in.messages {
+		in.release([]*message{msg.message})
+	}
+	in.messages = nil
+}
+
+// writeMessages writes messages, and copies the small ones into one write.
+func writeMessages(w *reply.Writer, messages []*message) {
+	for _, msg := range messages {
+		if len(w.Buf)+len(msg.bytes) > reply.WriteBytesMax {
+			w.Flush()
+		}
+		if len(msg.bytes) > reply.WriteBytesMax/4 {
+			w.Flush()
+			w.Write(msg.bytes)
+		} else {
+			w.Buf = append(w.Buf, msg.bytes...)
+		}
+	}
+}

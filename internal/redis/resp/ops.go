@@ -1,0 +1,134 @@
+package resp
+
+import (
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/redis/resp/internal/pipeline"
+)
+
+// opBytes is the approximate size of an operation without its key and value.
+const opBytes = pipeline.OpBytes
+
+// Each of these types holds an Op, the wrapper for its protobuf oneof field, and the message in that field. So an
+// operation takes one allocation instead of three.
+type (
+	getOp struct {
+		op    flotillav1.Op
+		oneof flotillav1.Op_Get
+		get   flotillav1.Get
+	}
+	putOp struct {
+		op    flotillav1.Op
+		oneof flotillav1.Op_Put
+		put   flotillav1.Put
+	}
+	incrOp struct {
+		op    flotillav1.Op
+		oneof flotillav1.Op_Incr
+		incr  flotillav1.Incr
+	}
+	runOp struct {
+		op    flotillav1.Op
+		oneof flotillav1.Op_Run
+		run   flotillav1.Run
+		keys  [2]uint32
+		args  [8][]byte
+	}
+)
+
+// spareOps are operations that the next command of a connection may use again, because the pipeline has encoded them
+// into a frame and does not refer to them any more. So most commands allocate nothing.
+type spareOps struct {
+	get  *getOp
+	put  *putOp
+	incr *incrOp
+	run  *runOp
+}
+
+// reuse returns a spare operation, or a new one that becomes the spare.
+func reuse[T any](spare **T) *T {
+	if *spare == nil {
+		*spare = new(T)
+	} else {
+		var empty T
+		**spare = empty
+	}
+	return *spare
+}
+
+func newGet(key []byte, noValue bool) *flotillav1.Op { return new(getOp).set(key, noValue) }
+
+func (o *getOp) set(key []byte, noValue bool) *flotillav1.Op {
+	o.get.Key = key
+	o.get.NoValue = noValue
+	o.oneof.Get = &o.get
+	o.op.Op = &o.oneof
+	return &o.op
+}
+
+// set initializes the operation. It also returns the Put, to which the caller may add options.
+func (o *putOp) set(key, value []byte) (*flotillav1.Op, *flotillav1.Put) {
+	o.put.Key, o.put.Value = key, value
+	o.oneof.Put = &o.put
+	o.op.Op = &o.oneof
+	return &o.op, &o.put
+}
+
+func newDelete(key []byte, returnsPrevious bool) *flotillav1.Op {
+	return &flotillav1.Op{Op: &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: key, Previous: returnsPrevious}}}
+}
+
+func newAppend(key, value []byte) *flotillav1.Op {
+	return &flotillav1.Op{Op: &flotillav1.Op_Append{Append: &flotillav1.Append{Key: key, Value: value}}}
+}
+
+func (o *incrOp) set(key []byte, delta int64) *flotillav1.Op {
+	o.incr.Key = key
+	o.incr.By = delta
+	o.oneof.Incr = &o.incr
+	o.op.Op = &o.oneof
+	return &o.op
+}
+
+// newExpire sets an expiry, or removes it if e is zero.
+func newExpire(key []byte, e expiry) *flotillav1.Op {
+	return &flotillav1.Op{Op: &flotillav1.Op_Expire{Expire: &flotillav1.Expire{Key: key, TtlMs: e.ttlMS, ExpireAtMs: e.atMS}}}
+}
+
+func newRun(db int, args [][]byte, keys []int, isRead bool) *flotillav1.Op {
+	return new(runOp).set(db, args, keys, isRead)
+}
+
+// set initializes the operation. It copies the slice args, but not the arguments in it. It declares no impossible keys.
+func (o *runOp) set(db int, args [][]byte, keys []int, isRead bool) *flotillav1.Op {
+	o.run.Args = append(o.args[:0], args...)
+	o.run.Keys = o.keys[:0]
+	o.run.Reads = isRead
+	o.run.Database = uint32(db)
+	for _, position := range possibleKeys(db, args, keys) {
+		o.run.Keys = append(o.run.Keys, uint32(position))
+	}
+	o.oneof.Run = &o.run
+	o.op.Op = &o.oneof
+	return &o.op
+}
+
+// once holds the parameters of a ONCE prefix.
+type once struct {
+	id, digest []byte
+	keepMs     int64
+}
+
+// bytes returns the approximate size of o, which may be nil.
+func (o *once) bytes() int {
+	if o == nil {
+		return 0
+	}
+	return opBytes + len(o.id) + len(o.digest)
+}
+
+// newGetVersion reads the stored version of a key, even that of a hash whose fields have all expired.
+func newGetVersion(key []byte) *flotillav1.Op {
+	get := newGet(key, true /* noValue */)
+	get.GetGet().AnyType = true
+	return get
+}
