@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 	"github.com/flotilla-kv/flotilla/internal/routing"
 )
@@ -126,7 +126,7 @@ func withPrefix(prefix, text string) string {
 func detailOf(f *routing.Failure) string {
 	code := flotillav1.Code(f.Last)
 	switch {
-	case f.Message == "" || oldtext.IsOnlyUnknown(f.Message):
+	case f.Message == "" || storedtext.IsOnlyUnknown(f.Message):
 		// The message adds nothing to the code.
 		return f.Last.String()
 	case f.Reason != routing.ReasonDeadline, f.Last == routing.CauseNoSpace, f.Last == routing.CauseNoMap, f.Last == routing.CauseForeign, f.Last == routing.CauseLocked,

@@ -4,13 +4,13 @@ import (
 	"runtime"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/ops/bundle"
+	"github.com/flotilla-kv/flotilla/internal/ops/debugbundle"
 	"github.com/flotilla-kv/flotilla/internal/protocol/mapcodec"
 )
 
 // newDiagnostics returns the service behind flotilla debug bundle.
-func (n *Node) newDiagnostics() *bundle.Server {
-	return bundle.NewServer(bundle.Sources{
+func (n *Node) newDiagnostics() *debugbundle.Server {
+	return debugbundle.NewServer(debugbundle.Sources{
 		Log:           n.recentLog,
 		Metrics:       n.metrics.Gatherer(),
 		Options:       n.publicOptions(),

@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"github.com/flotilla-kv/flotilla/internal/etcd/door"
+	"github.com/flotilla-kv/flotilla/internal/etcd/etcdport"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/storage/datadir"
 	"github.com/flotilla-kv/flotilla/node/internal/openfiles"
@@ -19,7 +19,7 @@ func (n *Node) serveEtcd(maxClients int, sharedConns *semaphore.Weighted) error 
 	if n.listeners.etcd == nil {
 		return nil
 	}
-	o := door.Options{
+	o := etcdport.Options{
 		Listener: &openfiles.ConnLimiter{Listener: n.delayUntilUsersFetched(n.listeners.etcd), PortName: "etcd", ConnsMax: maxClients, Spare: sharedConns, Logger: n.logger,
 			Refusals: &n.servers.connectionRefusals},
 		Client:     n.servers.pool.First(),
@@ -37,9 +37,9 @@ func (n *Node) serveEtcd(maxClients int, sharedConns *semaphore.Weighted) error 
 		Logger:     n.logger,
 	}
 	if n.security.Files != nil {
-		o.TLS = n.security.Files.OptionalClientCertConfig(door.Protocols)
+		o.TLS = n.security.Files.OptionalClientCertConfig(etcdport.Protocols)
 	}
-	n.servers.etcd = door.Serve(o)
+	n.servers.etcd = etcdport.Serve(o)
 	n.metrics.ExportEtcd(n.servers.etcd.Stats)
 	return nil
 }

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/requests"
+	"github.com/flotilla-kv/flotilla/internal/base/requeststats"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
@@ -16,7 +16,7 @@ import (
 func TestRequestsCountWhereClientsAsk(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.createCluster(3)
-		counts := func() (redis, grpc requests.Counts) {
+		counts := func() (redis, grpc requeststats.Counts) {
 			for _, n := range nodes {
 				redis = redis.Plus(n.servers.resp.Requests())
 				grpc = grpc.Plus(n.servers.calls.Counts())
@@ -44,7 +44,7 @@ func TestRequestsCountWhereClientsAsk(t *testing.T) {
 		}
 		wait.For(t, "the writes at both ports count once", func() bool {
 			redis, grpc := counts()
-			return redis[requests.Write].All() == perKind && grpc[requests.Write].All() == perKind && grpc[requests.Read].All() == perKind
+			return redis[requeststats.Write].All() == perKind && grpc[requeststats.Write].All() == perKind && grpc[requeststats.Read].All() == perKind
 		})
 		if _, page := nodes[0].get("/metrics"); !strings.Contains(page, fmt.Sprintf(`flotilla_client_request_seconds_count{kind="write",protocol="redis"} %d`, perKind)) || strings.Contains(page, "redis1") {
 			t.Errorf("the metrics have no count of writes, or names of keys")

@@ -20,7 +20,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/flow/sockets"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/cursors"
-	"github.com/flotilla-kv/flotilla/internal/ops/bundle"
+	"github.com/flotilla-kv/flotilla/internal/ops/debugbundle"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
@@ -31,7 +31,7 @@ import (
 	"github.com/flotilla-kv/flotilla/node/internal/archives"
 	"github.com/flotilla-kv/flotilla/node/internal/assignments"
 	"github.com/flotilla-kv/flotilla/node/internal/clock"
-	"github.com/flotilla-kv/flotilla/node/internal/closure"
+	"github.com/flotilla-kv/flotilla/node/internal/closedstate"
 	"github.com/flotilla-kv/flotilla/node/internal/clusterview"
 	"github.com/flotilla-kv/flotilla/node/internal/connpool"
 	"github.com/flotilla-kv/flotilla/node/internal/diskspace"
@@ -63,7 +63,7 @@ import (
 type Node struct {
 	options   Options
 	logger    *slog.Logger
-	recentLog *bundle.Log
+	recentLog *debugbundle.Log
 	restart   restartcheck.Checker
 	env       environment
 	clock     *clock.Wall
@@ -104,7 +104,7 @@ type Node struct {
 	assignments *assignments.Follower
 	partners    *partners.Follower
 	readiness   *readiness.Tracker
-	closures    *closure.Tracker
+	closures    *closedstate.Tracker
 	pubsub      *pubsub.Hub
 	announcer   *announcer.Server
 
@@ -119,7 +119,7 @@ func Start(options Options) (*Node, error) {
 	if err := options.Validate(); err != nil {
 		return nil, err
 	}
-	recentLog := new(bundle.Log)
+	recentLog := new(debugbundle.Log)
 	options.Logger = recentLog.Tee(cmp.Or(options.Logger, slog.New(slog.DiscardHandler)))
 	options = withValidText(options)
 	if err := options.CheckExposure(context.Background()); err != nil { // Package hosts sets a timeout for each lookup.
@@ -307,7 +307,7 @@ func (n *Node) openServices(identity logstore.Identity) {
 	n.gossip.Attach(neighbours.Parts{Controller: n.ctrl, Conns: n.connector.Calls, OnChange: n.assignments.Wake})
 	n.partners = partners.New(partners.Options{Self: n.view.Self, Maps: n.ctrl.Maps(), Host: n.host.Load, Pinger: n.transport})
 	n.readiness = n.newReadiness()
-	n.closures = closure.New(closure.Options{
+	n.closures = closedstate.New(closedstate.Options{
 		View:     n.view,
 		Groups:   n.kv,
 		Dial:     n.connector.Calls.Get,

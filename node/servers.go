@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/reflection"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/requests"
-	"github.com/flotilla-kv/flotilla/internal/etcd/door"
+	"github.com/flotilla-kv/flotilla/internal/base/requeststats"
+	"github.com/flotilla-kv/flotilla/internal/etcd/etcdport"
 	"github.com/flotilla-kv/flotilla/internal/flow/admit/admitrpc"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearlog"
@@ -54,7 +54,7 @@ type servers struct {
 	resp    *resp.Server
 	http    *httpport.Server
 	// etcd is nil if the etcd port is closed.
-	etcd *door.Server
+	etcd *etcdport.Server
 
 	// finderKnown is true once the finder port is open, or known to stay closed.
 	finderKnown atomic.Bool
@@ -64,7 +64,7 @@ type servers struct {
 	connectionRefusals atomic.Uint64
 	groupWatch         *metrics.GroupWatch
 	// history records the requests at the RESP and gRPC ports.
-	history *requests.History
+	history *requeststats.History
 }
 
 // startServers begins to serve: gRPC, the controller's loops, the client, RESP, HTTP and etcd.
@@ -164,7 +164,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	if err != nil {
 		return err
 	}
-	s.history = requests.NewHistory(s.requests)
+	s.history = requeststats.NewHistory(s.requests)
 	n.exportMetrics()
 	httpLimiter := &openfiles.ConnLimiter{Listener: n.listeners.http, PortName: "HTTP", ConnsMax: limits.HTTP, Logger: n.logger,
 		Refusals: &s.connectionRefusals}
@@ -220,7 +220,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 }
 
 // requests counts the requests of clients at the RESP and gRPC ports.
-func (s *servers) requests() requests.Counts { return s.resp.Requests().Plus(s.calls.Counts()) }
+func (s *servers) requests() requeststats.Counts { return s.resp.Requests().Plus(s.calls.Counts()) }
 
 // refusedConnections counts the connections beyond the limits of all ports.
 func (s *servers) refusedConnections() uint64 {

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearwire"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -51,7 +51,7 @@ func eventsAfter(s *topology.State, afterID topology.EventID, limit int) []*flot
 func eventToWire(e topology.Event, names phrase.Names) *flotillav1.Event {
 	deed := topology.DeedOf(&e)
 	w := &flotillav1.Event{
-		Id: uint64(e.ID), Time: topology.TimeText(e.Time), Kind: e.Kind, Subject: e.Subject, Name: names(oldtext.NodeOfSubject(e.Subject)),
+		Id: uint64(e.ID), Time: topology.TimeText(e.Time), Kind: e.Kind, Subject: e.Subject, Name: names(storedtext.NodeOfSubject(e.Subject)),
 		Reason: strings.ToValidUTF8(showReason(e, names), "?"), Operation: uint64(e.Operation), Decision: uint64(e.Decision),
 		User: strings.ToValidUTF8(e.User, "?"), Host: strings.ToValidUTF8(deed.Host, "?"), ByPerson: deed.IsOrder || deed.Clear != nil,
 	}
@@ -91,7 +91,7 @@ func (l *orderLog) write(s *topology.State, after topology.EventID) {
 		}
 		lastDecision = e.Decision
 		w := eventToWire(e, topology.NamesIn(s))
-		if oldtext.HasRules(e.Kind) {
+		if storedtext.HasRules(e.Kind) {
 			w.Reason = strconv.Quote(w.Reason) // Support bundles omit what is quoted.
 		}
 		l.logger.Info("an operator has given an order", "user", w.User, "host", w.Host, "kind", w.Kind, "subject", w.Subject,

@@ -1,8 +1,8 @@
 package shardctrler
 
 import (
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -23,8 +23,8 @@ func namesInMap(m *shardmap.Map) phrase.Names {
 
 // showReason returns the reason of an event for people.
 func showReason(e topology.Event, names phrase.Names) string {
-	if oldtext.HasUsersText(e.Kind) {
+	if storedtext.HasUsersText(e.Kind) {
 		return e.Reason
 	}
-	return oldtext.Reason(e.Reason).Show(names)
+	return storedtext.Reason(e.Reason).Show(names)
 }

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/protocol/waits"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
@@ -177,7 +177,7 @@ func (r *Reconciler) listWaits(s *topology.State, now time.Time) (all []*flotill
 		}
 		id, _ := o.Group()
 		all = append(all, &flotillav1.Wait{Group: uint64(id), Text: names.Sprintf("operation %d (%s of group %d, %v old): %s", o.ID, o.Body.Kind(), id,
-			now.Sub(time.UnixMilli(o.At)).Round(time.Second), oldtext.Reason(lastResponse))})
+			now.Sub(time.UnixMilli(o.At)).Round(time.Second), storedtext.Reason(lastResponse))})
 	}
 	for _, doubt := range s.Doubts {
 		if _, hasUnreported := s.Unreported(doubt.Group); doubt.Settled && !hasUnreported {
@@ -192,7 +192,7 @@ func (r *Reconciler) listWaits(s *topology.State, now time.Time) (all []*flotill
 			continue
 		}
 		all = append(all, waits.New(names.Sprintf("move %d (shard %d from group %d to group %d, %v old): %s", m.ID, m.Shard, m.From, m.To,
-			now.Sub(a.began).Round(time.Second), oldtext.Reason(a.lastResponse))))
+			now.Sub(a.began).Round(time.Second), storedtext.Reason(a.lastResponse))))
 	}
 	return all
 }

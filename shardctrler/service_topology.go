@@ -5,8 +5,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
@@ -185,7 +185,7 @@ func foresightToWire(f planner.Foresight, namer phrase.Names) *flotillav1.Foresi
 		w.Leaders = append(w.Leaders, &flotillav1.LeaderChange{Group: uint64(l.Group), From: uint64(l.From), To: uint64(l.To)})
 	}
 	for _, o := range f.Steps {
-		w.Steps = append(w.Steps, namer.Sprintf("%s: %s", planner.OperationText(o), oldtext.Reason(o.Reason)))
+		w.Steps = append(w.Steps, namer.Sprintf("%s: %s", planner.OperationText(o), storedtext.Reason(o.Reason)))
 	}
 	return w
 }

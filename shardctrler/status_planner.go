@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
 	"github.com/flotilla-kv/flotilla/internal/protocol/waits"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
@@ -40,10 +40,10 @@ func readPlannerNotes(r *flotillav1.NodeReport) (lost []*flotillav1.Wait, warnin
 	lost, others := splitLostShards(waits.Read(nil, r.GetPlannerWarnings()))
 	for _, line := range waits.Texts(others) {
 		kind := concern.CannotPlace
-		if oldtext.IsProbation(line) {
+		if storedtext.IsProbation(line) {
 			kind = concern.NodeOnProbation
 		}
-		warnings = append(warnings, kind.Warnings(oldtext.Reason(line).Show(nil))...)
+		warnings = append(warnings, kind.Warnings(storedtext.Reason(line).Show(nil))...)
 	}
 	return lost, warnings
 }

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -183,7 +183,7 @@ func (e *undecidedError) Is(target error) bool { return target == topology.ErrNo
 
 // SaysNoCluster reports whether a node refused a call with this message because it belongs to no cluster.
 func SaysNoCluster(message string) bool {
-	return oldtext.MentionsNoCluster(message)
+	return storedtext.MentionsNoCluster(message)
 }
 
 // News returns a channel that is closed when the identity, the peers or a leader may

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/protoadapt"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/mapcodec"
 	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
@@ -45,7 +45,7 @@ func registrationToWire(id Identity, r topology.Registration, supported protocol
 }
 
 func configToWire(c topology.Config) *flotillav1.Config {
-	w := &flotillav1.Config{Num: uint64(c.Num), Created: topology.TimeText(c.Created), Reason: oldtext.Reason(c.Reason).Show(nil), Shards: make([]uint64, len(c.Owners))}
+	w := &flotillav1.Config{Num: uint64(c.Num), Created: topology.TimeText(c.Created), Reason: storedtext.Reason(c.Reason).Show(nil), Shards: make([]uint64, len(c.Owners))}
 	for i, owner := range c.Owners {
 		w.Shards[i] = uint64(owner)
 	}
@@ -166,7 +166,7 @@ func movesToWire(s *topology.State, reports []nodeResponse, activeOnly bool) []*
 		}
 		w := moveToWire(m, reported[m.ID], underWay[m.ID])
 		if reasons[m.Reason] == "" {
-			reasons[m.Reason] = oldtext.Reason(m.Reason).Show(nil)
+			reasons[m.Reason] = storedtext.Reason(m.Reason).Show(nil)
 		}
 		w.Reason = reasons[m.Reason]
 		if m.Active() && !m.Begun && s.Holds.Pause.IsOn() {

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
@@ -154,7 +154,7 @@ func (g *Group) checkFoundersAgree(nodes []raft.NodeID) (reason error) {
 	for timeout := time.After(upkeepWait); pendingCount > 0; pendingCount-- {
 		select {
 		case a := <-answers:
-			if oldtext.HasOtherFounders(string(a.body)) {
+			if storedtext.HasOtherFounders(string(a.body)) {
 				return fmt.Errorf("%w, and this node with %v", a.err(), g.founders.nodes)
 			}
 		case <-timeout:

@@ -57,10 +57,10 @@ var pureImports = map[string]part{
 	"shardctrler/shardmap":     "raft internal/base/hashslot internal/base/keyname internal/base/phrase",
 	"shardctrler/internal/topology": `raft shardctrler/shardmap internal/keys/clears
 		internal/base/bytesize internal/base/clustername internal/base/cost internal/base/keyevents internal/protocol/limits
-		internal/base/nodename internal/base/oldtext internal/base/phrase internal/protocol`,
+		internal/base/nodename internal/base/storedtext internal/base/phrase internal/protocol`,
 	"shardkv/internal/machine": `raft raft/statestore shardctrler/shardmap shardkv/internal/names
 		internal/keys/largestring internal/keys/lockqueue internal/keys/ownership
-		internal/protocol/frame internal/base/keyname internal/protocol/limits internal/base/oldtext internal/base/phrase
+		internal/protocol/frame internal/base/keyname internal/protocol/limits internal/base/storedtext internal/base/phrase
 		internal/protocol`,
 	"shardkv/internal/names": "internal/protocol/limits",
 	"shardkv/internal/locks": "shardctrler/shardmap shardkv/internal/machine",

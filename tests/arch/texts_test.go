@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-const oldTextPackage = "internal/base/oldtext"
+const oldTextPackage = "internal/base/storedtext"
 
 // otherTextMatches lists the places that look like a match on one of our messages, by the reason why they are none.
 var otherTextMatches = map[string][]string{
@@ -32,7 +32,7 @@ var otherTextMatches = map[string][]string{
 		"internal/ops/admin/call.go:CallService",
 		"internal/ops/admin/kv.go:Explain",
 		"internal/ops/admin/probe.go:probeTLS",
-		"internal/ops/bundle/redact.go:dataStart",
+		"internal/ops/debugbundle/redact.go:dataStart",
 		"internal/backup/importer/survey.go:refusesAccess",
 		"node/internal/security/trust.go:findMismatch",
 		"raft/statestore/internal/pebblefiles/texts.go:failedFile",
@@ -62,7 +62,7 @@ var otherTextMatches = map[string][]string{
 		"internal/base/phrase/numbers.go:beforeNode",
 		"internal/base/phrase/numbers.go:beforeOtherNumber",
 		"internal/base/phrase/numbers.go:afterCount",
-		"internal/etcd/door/caller.go:callerOf",
+		"internal/etcd/etcdport/caller.go:callerOf",
 		"internal/backup/repository/repository.go:parseFormat",
 		"internal/backup/importer/position.go:isFromFiles",
 		"internal/backup/importer/position.go:read",

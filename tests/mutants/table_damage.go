@@ -156,7 +156,7 @@ func damageMutants() []*mutant {
 		{
 			name:    "loss-etcd-watch-silent",
 			breaks:  "a watch of a virtual etcd ends if it needs a lost page",
-			changes: in("internal/etcd/door/deliver.go", "status.Code(state.err) == codes.DataLoss", "false"),
+			changes: in("internal/etcd/etcdport/deliver.go", "status.Code(state.err) == codes.DataLoss", "false"),
 			killers: by("./cmd/flotilla", "TestAnEtcdWatchEndsAtALostPage"),
 		},
 		{

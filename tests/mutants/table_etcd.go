@@ -19,7 +19,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-watcher-resumes-lost-history",
 			breaks:  "a watcher that has seen revisions that an import has undone is told to read its keys again",
-			changes: in("internal/etcd/door/watch.go", "return q.StartRevision > 0 &&", "return false &&"),
+			changes: in("internal/etcd/etcdport/watch.go", "return q.StartRevision > 0 &&", "return false &&"),
 			killers: by("./node", "TestEtcdParity"),
 		},
 		{
@@ -79,7 +79,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-member-lacks-its-port",
 			breaks:  "a client can dial the addresses in the list of members",
-			changes: in("internal/etcd/door/cluster.go", "addMissingPort(endpoint, nodeAddrs, defaultPort)", "endpoint+defaultPort[:0]"),
+			changes: in("internal/etcd/etcdport/cluster.go", "addMissingPort(endpoint, nodeAddrs, defaultPort)", "endpoint+defaultPort[:0]"),
 			killers: by("./node", "TestEtcdMembersForAnAuthorityWithoutAPort"),
 		},
 		{
@@ -139,32 +139,32 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-keep-alives-wait",
 			breaks:  "a lease does not end because other calls wait",
-			changes: in("internal/etcd/door/lease.go", "v.s.leaseScheduler", "v.s.scheduler"),
-			killers: by("./internal/etcd/door", "TestKeepAlivesDoNotWaitForOtherCalls"),
+			changes: in("internal/etcd/etcdport/lease.go", "v.s.leaseScheduler", "v.s.scheduler"),
+			killers: by("./internal/etcd/etcdport", "TestKeepAlivesDoNotWaitForOtherCalls"),
 		},
 		{
 			name:    "etcd-overload-ends-watches",
 			breaks:  "an open watch stream survives an overload",
-			changes: in("internal/etcd/door/history.go", "f.etcd.WithRetries().Events(", "f.etcd.Events("),
-			killers: by("./internal/etcd/door", "TestAWatchOutlastsAnOverload"),
+			changes: in("internal/etcd/etcdport/history.go", "f.etcd.WithRetries().Events(", "f.etcd.Events("),
+			killers: by("./internal/etcd/etcdport", "TestAWatchOutlastsAnOverload"),
 		},
 		{
 			name:   "etcd-progress-overtakes-events",
 			breaks: "a progress notification comes after all events up to its revision",
-			changes: in("internal/etcd/door/deliver.go", "allCurrent = allCurrent && x.nextRevision == state.revision+1",
+			changes: in("internal/etcd/etcdport/deliver.go", "allCurrent = allCurrent && x.nextRevision == state.revision+1",
 				"allCurrent = allCurrent && x.nextRevision > 0"),
 			killers: by("./node", "TestEtcdWatches"),
 		},
 		{
 			name:    "etcd-watch-resumes-late",
 			breaks:  "a watcher that resumes gets the revision that it asks for",
-			changes: in("internal/etcd/door/watch.go", "nextRevision: q.StartRevision, creationRevision", "nextRevision: q.StartRevision + min(q.StartRevision, 1), creationRevision"),
+			changes: in("internal/etcd/etcdport/watch.go", "nextRevision: q.StartRevision, creationRevision", "nextRevision: q.StartRevision + min(q.StartRevision, 1), creationRevision"),
 			killers: by("./tests/virtual", "TestEtcdWatchesAndLeases"),
 		},
 		{
 			name:    "etcd-watch-outlives-its-right",
 			breaks:  "a watch ends when its user loses the permission",
-			changes: in("internal/etcd/door/watch.go", "\t\tcase <-users.Replaced():\n", ""),
+			changes: in("internal/etcd/etcdport/watch.go", "\t\tcase <-users.Replaced():\n", ""),
 			killers: by("./node", "TestEtcdRightsWithTLS"),
 		},
 		{
@@ -176,7 +176,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-open-before-users-are-known",
 			breaks:  "a node admits no call until it has learned the users from the shard map",
-			changes: in("internal/etcd/door/caller.go", "\tif t.Provisional {\n", "\tif false {\n"),
+			changes: in("internal/etcd/etcdport/caller.go", "\tif t.Provisional {\n", "\tif false {\n"),
 			killers: by("./node", "TestEtcdPortWaitsForTheUsers"),
 		},
 		{
@@ -188,20 +188,20 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-members-name-one-node",
 			breaks:  "the list of members has the addresses of several nodes",
-			changes: in("internal/etcd/door/cluster.go", "\t\taddrs = addressesFor(addrs, member.Name, liveAddrs, formerAddrs)\n", ""),
-			killers: append(by("./internal/etcd/door", "TestAClientThatNamesAFailedNodeGetsTheOtherAddresses"),
+			changes: in("internal/etcd/etcdport/cluster.go", "\t\taddrs = addressesFor(addrs, member.Name, liveAddrs, formerAddrs)\n", ""),
+			killers: append(by("./internal/etcd/etcdport", "TestAClientThatNamesAFailedNodeGetsTheOtherAddresses"),
 				by("./node", "TestEtcdClientsOfSeveralNodes")...),
 		},
 		{
 			name:    "etcd-stop-fails-calls",
 			breaks:  "a stopping node completes the calls in progress",
-			changes: in("internal/etcd/door/server.go", "\ts.drain(ctx)\n", "\ts.beginStopping()\n"),
+			changes: in("internal/etcd/etcdport/server.go", "\ts.drain(ctx)\n", "\ts.beginStopping()\n"),
 			killers: by("./node", "TestEtcdClientsOfSeveralNodes"),
 		},
 		{
 			name:    "etcd-keep-alives-one-by-one",
 			breaks:  "the waiting keep-alives of a stream share a write",
-			changes: in("internal/etcd/door/lease.go", "store.RenewalsMax) {", "1) {"),
+			changes: in("internal/etcd/etcdport/lease.go", "store.RenewalsMax) {", "1) {"),
 			killers: by("./node", "TestEtcdClientsOfSeveralNodes"),
 		},
 		{
@@ -213,25 +213,25 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-each-watcher-reads-the-history",
 			breaks:  "watchers that resume read the history together",
-			changes: in("internal/etcd/door/history.go", "if l.isLive == startLookup.isLive && l.from >= startLookup.from {", "if l == startLookup {"),
-			killers: by("./internal/etcd/door", "TestWatchersResumeTogether"),
+			changes: in("internal/etcd/etcdport/history.go", "if l.isLive == startLookup.isLive && l.from >= startLookup.from {", "if l == startLookup {"),
+			killers: by("./internal/etcd/etcdport", "TestWatchersResumeTogether"),
 		},
 		{
 			name:    "etcd-header-is-ahead-of-events",
 			breaks:  "a watcher that resumes from the revision of a response header misses no event",
-			changes: in("internal/etcd/door/deliver.go", "return r.w.send(r.through, lastResponse)", "return r.w.send(r.w.feed.currentState().revision, lastResponse)"),
-			killers: by("./internal/etcd/door", "TestWatchersResumeTogether"),
+			changes: in("internal/etcd/etcdport/deliver.go", "return r.w.send(r.through, lastResponse)", "return r.w.send(r.w.feed.currentState().revision, lastResponse)"),
+			killers: by("./internal/etcd/etcdport", "TestWatchersResumeTogether"),
 		},
 		{
 			name:    "etcd-tenants-share-default",
 			breaks:  "a client that names no virtual etcd gets the only one that its user has",
-			changes: in("internal/etcd/door/default.go", "\t\tc.etcd = name\n", "\t\t_ = name\n"),
+			changes: in("internal/etcd/etcdport/default.go", "\t\tc.etcd = name\n", "\t\t_ = name\n"),
 			killers: by("./node", "TestEtcdForItsClients"),
 		},
 		{
 			name:    "etcd-probe-creates-default",
 			breaks:  "a health probe creates no keys",
-			changes: in("internal/etcd/door/default.go", "if admittedCall.need != needsEtcd {", "if false {"),
+			changes: in("internal/etcd/etcdport/default.go", "if admittedCall.need != needsEtcd {", "if false {"),
 			killers: by("./node", "TestEtcdForItsClients"),
 		},
 		{

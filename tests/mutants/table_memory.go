@@ -73,8 +73,8 @@ func memoryMutants() []*mutant {
 		{
 			name:    "memory-json-upload-takes-all-at-once",
 			breaks:  "a request in JSON takes memory only as it arrives",
-			changes: in("internal/etcd/door/body.go", "err = b.arrival.Extend(b.admittedBytes)", "err = b.arrival.Admit(length)"),
-			killers: by("./internal/etcd/door", "TestSlowRequestsInJSONDoNotHoldUpOthers"),
+			changes: in("internal/etcd/etcdport/body.go", "err = b.arrival.Extend(b.admittedBytes)", "err = b.arrival.Admit(length)"),
+			killers: by("./internal/etcd/etcdport", "TestSlowRequestsInJSONDoNotHoldUpOthers"),
 		},
 		{
 			name:    "memory-uploads-take-small-steps",

@@ -133,7 +133,7 @@ func txnMutants() []*mutant {
 		{
 			name:    "closed-number-is-an-error",
 			breaks:  "a late step with a closed sequence number gets the response ABORTED, so that the client tries again",
-			changes: in("shardkv/internal/machine/txn.go", "	case oldtext.IsAborted(a.Message):\n", "	case oldtext.IsAborted(\"\") || a.Message == \"\":\n"),
+			changes: in("shardkv/internal/machine/txn.go", "	case storedtext.IsAborted(a.Message):\n", "	case storedtext.IsAborted(\"\") || a.Message == \"\":\n"),
 			killers: by(machine, "TestAReleaseOvertakesItsPrepare"),
 		},
 		{

@@ -31,7 +31,7 @@ func userLimitMutants() []*mutant {
 		{
 			name:    "user-limits-refuse-clean-ups",
 			breaks:  "a rate leaves no lock of etcd blocked",
-			changes: in("internal/etcd/door/tenant.go", "p.isCleanUp = isCleanUp(q)", "p.isCleanUp = false"),
+			changes: in("internal/etcd/etcdport/tenant.go", "p.isCleanUp = isCleanUp(q)", "p.isCleanUp = false"),
 			killers: by(virtual, "TestNoLockStaysBlockedAboveARate"),
 		},
 		{

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 )
 
 // KeyPrefix is the prefix of the keys that store virtual etcds.
@@ -53,12 +53,12 @@ var ErrUnnamed = status.Error(codes.NotFound, missingPrefix+Default+": begin the
 
 // IsMissing reports whether an error comes from ErrMissing, or is ErrUnnamed.
 func IsMissing(err error) bool {
-	return status.Code(err) == codes.NotFound && oldtext.IsEtcdMissing(status.Convert(err).Message())
+	return status.Code(err) == codes.NotFound && storedtext.IsEtcdMissing(status.Convert(err).Message())
 }
 
 const otherTypeSuffix = ", not a virtual etcd"
 
 // IsOtherType reports whether an error says that the key of a virtual etcd has another type, such as a string.
 func IsOtherType(err error) bool {
-	return status.Code(err) == codes.FailedPrecondition && oldtext.IsNotAnEtcd(status.Convert(err).Message())
+	return status.Code(err) == codes.FailedPrecondition && storedtext.IsNotAnEtcd(status.Convert(err).Message())
 }

@@ -6,19 +6,19 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 )
 
 // reasonOf rewords the reason of an event for the page. It omits the IDs of the operation and of replicas.
 func reasonOf(e *flotillav1.Event) string {
-	if oldtext.HasUsersText(e.Kind) {
+	if storedtext.HasUsersText(e.Kind) {
 		return e.Reason
 	}
-	reason := oldtext.WithoutOperation(e.Reason, e.Operation)
-	if rest, pause, bytes, found := oldtext.CutMoveFigures(reason); found {
+	reason := storedtext.WithoutOperation(e.Reason, e.Operation)
+	if rest, pause, bytes, found := storedtext.CutMoveFigures(reason); found {
 		return rest + moveText(pause, bytes)
 	}
-	rest, members := oldtext.CutMembers(reason)
+	rest, members := storedtext.CutMembers(reason)
 	return rest + nodesText(members)
 }
 

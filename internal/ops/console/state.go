@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
 )
 
@@ -241,8 +241,8 @@ func (s *State) shownTo(viewers audience) *State {
 	}
 	public.Events = maps.Clone(s.Events)
 	for id, e := range public.Events {
-		if oldtext.HasRules(e.Kind) {
-			e.Reason = oldtext.HiddenRules
+		if storedtext.HasRules(e.Kind) {
+			e.Reason = storedtext.HiddenRules
 			public.Events[id] = e
 		}
 	}

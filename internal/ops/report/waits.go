@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
 	"github.com/flotilla-kv/flotilla/internal/protocol/waits"
 )
@@ -38,7 +38,7 @@ func (c *statusIndex) notReadyReason(n *flotillav1.NodeStatus) string {
 		return ""
 	}
 	for _, line := range c.status.WaitingFor {
-		if reason, ok := oldtext.CutNode(line, n.Node.GetId(), n.Node.GetName()); ok {
+		if reason, ok := storedtext.CutNode(line, n.Node.GetId(), n.Node.GetName()); ok {
 			return reason
 		}
 	}
@@ -67,7 +67,7 @@ const readinessHidden = "an earlier release does not say whether nodes are ready
 // hidesReadiness reports whether a status of release 0.4.0 or earlier may leave out nodes that are not ready. Those
 // releases list them only if the cluster waits for nothing else.
 func hidesReadiness(s *flotillav1.ClusterStatus) bool {
-	return s.GetHealth() == nil && slices.ContainsFunc(s.GetWaitingFor(), oldtext.WaitsForWork)
+	return s.GetHealth() == nil && slices.ContainsFunc(s.GetWaitingFor(), storedtext.WaitsForWork)
 }
 
 // addReportedByOldRelease derives concerns from the text lines in a status of release 0.4.0 or earlier. Those lines
@@ -78,8 +78,8 @@ func (j *judge) addReportedByOldRelease() {
 	}
 	for _, w := range waits.OfCluster(j.status) {
 		switch {
-		case oldtext.WaitsForWork(w.Text) || IsWaitForMoreNodes(j.status, w):
-		case oldtext.IsFromNode(w.Text) || w.Kind == flotillav1.Wait_MORE_NODES || w.Kind == flotillav1.Wait_LEADER: // Other rules report these.
+		case storedtext.WaitsForWork(w.Text) || IsWaitForMoreNodes(j.status, w):
+		case storedtext.IsFromNode(w.Text) || w.Kind == flotillav1.Wait_MORE_NODES || w.Kind == flotillav1.Wait_LEADER: // Other rules report these.
 		default:
 			j.add(Problem, concern.NotReady, "waiting for: %s", w.Text)
 		}

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 )
 
 // Kind says why a request was refused.
@@ -47,13 +47,13 @@ func OfResponse(detail *flotillav1.RefusalDetail, message string) Kind {
 	switch {
 	case detail != nil:
 		return detail.Kind
-	case oldtext.IsDenied(message):
+	case storedtext.IsDenied(message):
 		return Denied
-	case oldtext.IsReadOnly(message):
+	case storedtext.IsReadOnly(message):
 		return ReadOnly
-	case oldtext.IsDamaged(message):
+	case storedtext.IsDamaged(message):
 		return Damaged
-	case oldtext.IsTimedOut(message):
+	case storedtext.IsTimedOut(message):
 		return TimedOut
 	}
 	return Other
@@ -81,15 +81,15 @@ func ofStatus(s *status.Status) Kind {
 	switch message := s.Message(); {
 	case s.Code() == codes.PermissionDenied:
 		return Denied
-	case oldtext.IsDamaged(message):
+	case storedtext.IsDamaged(message):
 		return Damaged
-	case oldtext.IsNotInitialised(message):
+	case storedtext.IsNotInitialised(message):
 		return NotInitialised
-	case oldtext.IsNotJoined(message):
+	case storedtext.IsNotJoined(message):
 		return NotJoined
-	case oldtext.IsNodeRemoved(message) && s.Code() == codes.FailedPrecondition:
+	case storedtext.IsNodeRemoved(message) && s.Code() == codes.FailedPrecondition:
 		return NodeRemoved
-	case oldtext.IsShardNotLost(message):
+	case storedtext.IsShardNotLost(message):
 		return ShardNotLost
 	}
 	return Other

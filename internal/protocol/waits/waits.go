@@ -7,7 +7,7 @@ import (
 	"fmt"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 )
 
 // New returns a wait of no particular kind.
@@ -53,17 +53,17 @@ func First(all []*flotillav1.Wait, kind flotillav1.Wait_Kind) *flotillav1.Wait {
 }
 
 func fromLine(line string) *flotillav1.Wait {
-	w := &flotillav1.Wait{Text: line, Group: oldtext.GroupOfWait(line), Replicas: oldtext.WantedConfigReplicas(line)}
+	w := &flotillav1.Wait{Text: line, Group: storedtext.GroupOfWait(line), Replicas: storedtext.WantedConfigReplicas(line)}
 	switch {
 	case w.Replicas > 0:
 		w.Kind = flotillav1.Wait_CONFIG_REPLICAS
-	case oldtext.WaitsForMoreNodes(line):
+	case storedtext.WaitsForMoreNodes(line):
 		w.Kind = flotillav1.Wait_MORE_NODES
-	case oldtext.WaitsForLeader(line):
+	case storedtext.WaitsForLeader(line):
 		w.Kind = flotillav1.Wait_LEADER
-	case oldtext.WaitsForRemake(line):
+	case storedtext.WaitsForRemake(line):
 		w.Kind = flotillav1.Wait_LOST_SHARDS
-	case oldtext.OmitsOthers(line):
+	case storedtext.OmitsOthers(line):
 		w.Kind = flotillav1.Wait_OMITTED
 	}
 	return w

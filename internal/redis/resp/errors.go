@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
@@ -130,7 +130,7 @@ func codeText(code flotillav1.Code, kind refusals.Kind, message string) string {
 	case flotillav1.Code_SESSION_EXPIRED:
 		return unknownOutcome(cmp.Or(message, "the session has ended"))
 	}
-	if rest, found := oldtext.CutInternalError(message); found {
+	if rest, found := storedtext.CutInternalError(message); found {
 		return errInternal + rest
 	}
 	if message == "" {

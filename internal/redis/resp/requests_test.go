@@ -7,7 +7,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/requests"
+	"github.com/flotilla-kv/flotilla/internal/base/requeststats"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
@@ -23,8 +23,8 @@ func TestRequestsByKind(t *testing.T) {
 		} {
 			c.do(strings.Fields(command)...)
 		}
-		want := [requests.KindCount]uint64{requests.Read: 3, requests.Write: 2, requests.Script: 1, requests.Transaction: 3, requests.PubSub: 1, requests.Other: 4, requests.Blocking: 1}
-		var got requests.Counts
+		want := [requeststats.KindCount]uint64{requeststats.Read: 3, requeststats.Write: 2, requeststats.Script: 1, requeststats.Transaction: 3, requeststats.PubSub: 1, requeststats.Other: 4, requeststats.Blocking: 1}
+		var got requeststats.Counts
 		// The writer counts a command when it writes the reply.
 		wait.For(t, "all commands are counted", func() bool {
 			got = s.Requests()
@@ -35,10 +35,10 @@ func TestRequestsByKind(t *testing.T) {
 			}
 			return true
 		})
-		if got[requests.Read].Wrong != 1 || got[requests.Other].Wrong != 2 || got[requests.Read].Failed != 0 {
-			t.Errorf("the counts of reads are %+v and of others %+v; want 1 and 2 client errors, and no failed read", got[requests.Read], got[requests.Other])
+		if got[requeststats.Read].Wrong != 1 || got[requeststats.Other].Wrong != 2 || got[requeststats.Read].Failed != 0 {
+			t.Errorf("the counts of reads are %+v and of others %+v; want 1 and 2 client errors, and no failed read", got[requeststats.Read], got[requeststats.Other])
 		}
-		if waited := got[requests.Blocking].Time; waited >= 100*time.Millisecond {
+		if waited := got[requeststats.Blocking].Time; waited >= 100*time.Millisecond {
 			t.Errorf("BLPOP has a latency of %v, which wrongly includes the time that it was blocked", waited)
 		}
 		m.mu.Lock()
@@ -47,7 +47,7 @@ func TestRequestsByKind(t *testing.T) {
 		}
 		m.mu.Unlock()
 		c.do("GET", "k")
-		wait.For(t, "a failure of the cluster is counted", func() bool { return s.Requests()[requests.Read].Failed == 1 })
+		wait.For(t, "a failure of the cluster is counted", func() bool { return s.Requests()[requeststats.Read].Failed == 1 })
 	})
 }
 
@@ -59,7 +59,7 @@ func TestSlowRequests(t *testing.T) {
 		c.expect("+OK\r\n", "AUTH", "secret")
 		m.mu.Lock()
 		m.fail = func(*flotillav1.Request) (*flotillav1.Response, error) {
-			time.Sleep(2 * requests.SlowTime)
+			time.Sleep(2 * requeststats.SlowTime)
 			return &flotillav1.Response{Code: flotillav1.Code_BUSY, SpentUs: 7000, LogUs: 3000}, nil
 		}
 		m.mu.Unlock()

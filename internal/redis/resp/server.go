@@ -14,7 +14,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/base/keyevents"
-	"github.com/flotilla-kv/flotilla/internal/base/requests"
+	"github.com/flotilla-kv/flotilla/internal/base/requeststats"
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearlog"
@@ -173,7 +173,7 @@ func New(o Options) (*Server, error) {
 		hangups:       newHangups(),
 		shutdown:      shutdown{quietTime: quietTimeDefault, finishTime: finishTimeDefault, closed: make(chan struct{})},
 	}
-	s.stats.slowThresholdUs.Store(requests.SlowTime.Microseconds())
+	s.stats.slowThresholdUs.Store(requeststats.SlowTime.Microseconds())
 	s.blocked = newWaitQueues(&s.cluster, &s.options)
 	s.trackers = tracking.NewTable(o.Admission.Share(cacheShare), forgottenBytesMax)
 	s.feed = newFeed(s)

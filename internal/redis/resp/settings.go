@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/requests"
+	"github.com/flotilla-kv/flotilla/internal/base/requeststats"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
@@ -97,8 +97,8 @@ func allSettings() []setting {
 		{aliases("sanitize-dump-payload"), "yes", oneOf("no", "yes", "clients")},
 		{aliases("set-max-intset-entries"), "512", number(0, maxInt64)},
 		{aliases("shutdown-timeout"), "10", number(0, maxInt32)},
-		{aliases(slowLogThresholdSetting), strconv.Itoa(int(requests.SlowTime / time.Microsecond)), number(-1, maxInt64)},
-		{aliases(slowLogMaxSetting), strconv.Itoa(requests.LatestMax), number(0, maxInt64)},
+		{aliases(slowLogThresholdSetting), strconv.Itoa(int(requeststats.SlowTime / time.Microsecond)), number(-1, maxInt64)},
+		{aliases(slowLogMaxSetting), strconv.Itoa(requeststats.LatestMax), number(0, maxInt64)},
 		{aliases("stop-writes-on-bgsave-error"), "yes", yesOrNo},
 		{aliases("stream-node-max-bytes"), "4096", bytesAtLeast(0)},
 		{aliases("stream-node-max-entries"), "100", number(0, maxInt64)},

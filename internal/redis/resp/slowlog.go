@@ -2,7 +2,7 @@ package resp
 
 import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/requests"
+	"github.com/flotilla-kv/flotilla/internal/base/requeststats"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
@@ -60,7 +60,7 @@ func runSlowLogGet(j *job) {
 		}
 		count = n
 		if n == -1 {
-			count = requests.LatestMax
+			count = requeststats.LatestMax
 		}
 	}
 	entries, nextID := latestSlowCommands(j.c.server)

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/requests"
+	"github.com/flotilla-kv/flotilla/internal/base/requeststats"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 	"github.com/flotilla-kv/flotilla/internal/redis/resp/internal/pipeline"
 )
@@ -17,15 +17,15 @@ import (
 // callCounts counts the calls of a command. Latency is measured from arrival to the complete reply, so it includes
 // waiting for earlier commands.
 type callCounts struct {
-	requests.Counter
+	requeststats.Counter
 	// queued counts calls inside MULTI separately, because the client waits only for the EXEC.
-	queued requests.Counter
+	queued requeststats.Counter
 	// baseline is the count at the last CONFIG RESETSTAT, or nil if there was none.
-	baseline atomic.Pointer[requests.Count]
+	baseline atomic.Pointer[requeststats.Count]
 }
 
 // sinceReset returns the count since the last CONFIG RESETSTAT, for INFO.
-func (c *callCounts) sinceReset() requests.Count {
+func (c *callCounts) sinceReset() requeststats.Count {
 	// Load the baseline first, so that it cannot exceed the current count.
 	baseline := c.baseline.Load()
 	n := c.Count().Plus(c.queued.Count())
@@ -42,31 +42,31 @@ func (c *callCounts) reset() {
 }
 
 // kindOf returns the request kind under which a command is counted.
-func kindOf(c *command) requests.Kind {
+func kindOf(c *command) requeststats.Kind {
 	switch {
 	case c.Has("blocking"):
-		return requests.Blocking
+		return requeststats.Blocking
 	case c.Group == "scripting":
-		return requests.Script
+		return requeststats.Script
 	case c.Group == "transactions":
-		return requests.Transaction
+		return requeststats.Transaction
 	case c.Group == "pubsub":
-		return requests.PubSub
+		return requeststats.PubSub
 	case c.Has("write"):
-		return requests.Write
+		return requeststats.Write
 	case c.Has("readonly"):
-		return requests.Read
+		return requeststats.Read
 	}
-	return requests.Other
+	return requeststats.Other
 }
 
 // Requests counts the commands of all clients since the server started.
-func (s *Server) Requests() (counts requests.Counts) {
+func (s *Server) Requests() (counts requeststats.Counts) {
 	s.commands.forEach(func(c *command) {
 		kind := kindOf(c)
 		counts[kind] = counts[kind].Plus(c.calls.Count())
 	})
-	counts[requests.Other] = counts[requests.Other].Plus(s.stats.refused.Count())
+	counts[requeststats.Other] = counts[requeststats.Other].Plus(s.stats.refused.Count())
 	return counts
 }
 
@@ -164,7 +164,7 @@ func (r *recorder) count(now time.Time, slots []*slot) {
 		call.cmd.calls.queued.Add(latency, len(slots), clientErrors, clusterErrors)
 	default:
 		call.cmd.calls.Add(latency, len(slots), clientErrors, clusterErrors)
-		if latency >= requests.SlowTime {
+		if latency >= requeststats.SlowTime {
 			r.stats.slow.Add(uint64(len(slots)))
 		}
 		if thresholdUs := r.stats.slowThresholdUs.Load(); thresholdUs >= 0 && latency.Microseconds() >= thresholdUs {
@@ -219,12 +219,12 @@ type stats struct {
 	slowSubscribers atomic.Int64
 	errors          errorCounts
 	// refused counts invalid and forbidden commands. It is never reset.
-	refused requests.Counter
-	// slow counts the commands that took at least requests.SlowTime. It is never reset.
+	refused requeststats.Counter
+	// slow counts the commands that took at least requeststats.SlowTime. It is never reset.
 	slow atomic.Uint64
 	// slowThresholdUs is the slow log threshold in microseconds, or -1 if the log is disabled.
 	slowThresholdUs atomic.Int64
-	slowLog         requests.Latest[slowCommand]
+	slowLog         requeststats.Latest[slowCommand]
 }
 
 func (s *stats) reset() {
@@ -251,7 +251,7 @@ type Stats struct {
 	ProtocolErrors int64
 	// SlowSubscribers counts connections closed because they read their messages too slowly.
 	SlowSubscribers int64
-	// Slow counts commands that took requests.SlowTime or longer. It is never reset.
+	// Slow counts commands that took requeststats.SlowTime or longer. It is never reset.
 	Slow uint64
 }
 
@@ -272,7 +272,7 @@ func (s *Server) Stats() Stats {
 }
 
 // slowArgBytes is the length to which the slow log truncates an argument, as in Redis.
-const slowArgBytes = requests.KeyBytesMax
+const slowArgBytes = requeststats.KeyBytesMax
 
 // slowCommand is an entry of the slow log.
 type slowCommand struct {
@@ -292,7 +292,7 @@ type slowCommand struct {
 
 // addSlow adds commands with the same latency to the slow log.
 func (r *recorder) addSlow(slots []*slot, now time.Time, latency time.Duration) {
-	slots = slots[max(0, len(slots)-requests.LatestMax):]
+	slots = slots[max(0, len(slots)-requeststats.LatestMax):]
 	size := 0
 	for _, s := range slots {
 		size += min(len(s.call.firstArg), slowArgBytes) + min(len(s.call.key), slowArgBytes)

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/requests"
+	"github.com/flotilla-kv/flotilla/internal/base/requeststats"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
@@ -53,7 +53,7 @@ func TestSlowLog(t *testing.T) {
 		c.expect("+OK\r\n", "CLIENT", "SETNAME", "me")
 		m.mu.Lock()
 		m.fail = func(*flotillav1.Request) (*flotillav1.Response, error) {
-			time.Sleep(2 * requests.SlowTime)
+			time.Sleep(2 * requeststats.SlowTime)
 			return nil, nil
 		}
 		m.mu.Unlock()

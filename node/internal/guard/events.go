@@ -4,7 +4,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears"
 )
@@ -22,8 +22,8 @@ func withoutHiddenEvents(u *access.User, response any) any {
 		if r := e.Cleared; r != nil && !maySee(u, r) {
 			e.Cleared = &flotillav1.ClearedRange{Kind: r.Kind, Database: r.Database, Hidden: true}
 		}
-		if oldtext.HasRules(e.Kind) && !listsUsers {
-			e.Reason = oldtext.HiddenRules
+		if storedtext.HasRules(e.Kind) && !listsUsers {
+			e.Reason = storedtext.HiddenRules
 		}
 	}
 	return list

@@ -7,11 +7,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/status"
 
-	"github.com/flotilla-kv/flotilla/internal/etcd/door"
+	"github.com/flotilla-kv/flotilla/internal/etcd/etcdport"
 )
 
 // ExportEtcd exports the counts of the etcd port.
-func (m *Metrics) ExportEtcd(stats func() door.Stats) {
+func (m *Metrics) ExportEtcd(stats func() etcdport.Stats) {
 	m.gaugeFunc("etcd_active", "Virtual etcds that clients have called at this node in about the last minute.",
 		func() float64 { return float64(stats().Etcds) })
 	m.gaugeFunc("etcd_watchers", "Watchers at the etcd port.", func() float64 { return float64(stats().Watchers) })

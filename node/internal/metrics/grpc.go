@@ -14,7 +14,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
-	"github.com/flotilla-kv/flotilla/internal/base/requests"
+	"github.com/flotilla-kv/flotilla/internal/base/requeststats"
 	"github.com/flotilla-kv/flotilla/internal/flow/admit/admitrpc"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
@@ -27,14 +27,14 @@ import (
 // because the client repeats the request at another node. Waits and refusals that the limits of a user cause are
 // left out, because they say nothing about the node.
 type GRPCCalls struct {
-	byKind    [requests.KindCount]requests.Counter
+	byKind    [requeststats.KindCount]requeststats.Counter
 	slowCount atomic.Uint64
 	// Slow holds the last slow requests.
-	Slow requests.Latest[*flotillav1.SlowRequest]
+	Slow requeststats.Latest[*flotillav1.SlowRequest]
 }
 
 // Counts returns the requests since the node started.
-func (g *GRPCCalls) Counts() (all requests.Counts) {
+func (g *GRPCCalls) Counts() (all requeststats.Counts) {
 	for k := range g.byKind {
 		all[k] = g.byKind[k].Count()
 	}
@@ -105,7 +105,7 @@ type clientCalls struct {
 // openCall describes an unanswered request.
 type openCall struct {
 	arrivedAt time.Time
-	kind      requests.Kind
+	kind      requeststats.Kind
 	// commands is the number of commands if the request is a frame (a bundle of small commands), and otherwise 1.
 	commands int
 	command  string
@@ -144,7 +144,7 @@ func (c *clientCalls) recordRequests(now time.Time, batch []*flotillav1.Request)
 			call.database = q.GetOps()[0].GetRun().GetDatabase()
 		}
 		keyStart := len(keys)
-		keys = append(keys, key[:min(len(key), requests.KeyBytesMax)]...)
+		keys = append(keys, key[:min(len(key), requeststats.KeyBytesMax)]...)
 		call.key = keys[keyStart:len(keys):len(keys)]
 		c.unanswered[q.GetId()] = call
 	}
@@ -170,7 +170,7 @@ func (c *clientCalls) recordResponses(now time.Time, batch []*flotillav1.Respons
 			continue
 		}
 		c.totals.byKind[call.kind].Add(took, n, n*invalid, n*failed)
-		if took >= requests.SlowTime {
+		if took >= requeststats.SlowTime {
 			c.totals.slowCount.Add(uint64(n))
 			slow := call.slowRequest(c.client, now, r, invalid+failed > 0)
 			slow.User = strings.ToValidUTF8(admitrpc.SeatOf(c.ctx).User(), "?")
@@ -228,42 +228,42 @@ func countRefused(r *flotillav1.Response) (n int) {
 }
 
 // describe returns the kind of a request, the name of its first operation, and its first key.
-func describe(q *flotillav1.Request) (kind requests.Kind, command string, key []byte) {
+func describe(q *flotillav1.Request) (kind requeststats.Kind, command string, key []byte) {
 	if txn := q.GetTxn(); txn != nil {
-		return requests.Transaction, strings.ToLower(txn.GetStep().String()), nil
+		return requeststats.Transaction, strings.ToLower(txn.GetStep().String()), nil
 	}
 	if len(q.GetOps()) == 0 {
-		return requests.Other, "outcome", nil
+		return requeststats.Other, "outcome", nil
 	}
 	kind, command, key = describeOp(q.GetOps()[0])
 	for _, op := range q.GetOps()[1:] {
-		if opKind, _, _ := describeOp(op); opKind == requests.Write {
-			kind = requests.Write
+		if opKind, _, _ := describeOp(op); opKind == requeststats.Write {
+			kind = requeststats.Write
 		}
 	}
 	if len(q.GetCompares()) > 0 {
-		kind = requests.Transaction
+		kind = requeststats.Transaction
 	}
 	return kind, command, key
 }
 
-func describeOp(op *flotillav1.Op) (kind requests.Kind, command string, key []byte) {
+func describeOp(op *flotillav1.Op) (kind requeststats.Kind, command string, key []byte) {
 	if run := op.GetRun(); run != nil {
 		return describeRun(run)
 	}
 	opInfo, key, _, _ := wire.OpFields(op)
-	kind = requests.Read
+	kind = requeststats.Read
 	if opInfo.Writes {
-		kind = requests.Write
+		kind = requeststats.Write
 	}
 	return kind, cmp.Or(opInfo.Name, "other"), key
 }
 
-func describeRun(run *flotillav1.Run) (kind requests.Kind, command string, key []byte) {
-	kind = requests.Write
+func describeRun(run *flotillav1.Run) (kind requeststats.Kind, command string, key []byte) {
+	kind = requeststats.Write
 	command = "unknown"
 	if run.GetReads() {
-		kind = requests.Read
+		kind = requeststats.Read
 	}
 	args := run.GetArgs()
 	if len(args) == 0 {
@@ -272,7 +272,7 @@ func describeRun(run *flotillav1.Run) (kind requests.Kind, command string, key [
 	if c := catalog.FindAtLeader(args); c != nil {
 		command = c.Name
 		if c.Group == "scripting" {
-			kind = requests.Script
+			kind = requeststats.Script
 		}
 	}
 	if keys := run.GetKeys(); len(keys) > 0 && int(keys[0]) < len(args) {

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/requests"
+	"github.com/flotilla-kv/flotilla/internal/base/requeststats"
 	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
 	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 )
@@ -41,7 +41,7 @@ func TestTheCommandsOfAFrameAreCounted(t *testing.T) {
 	}
 	c.recordRequests(time.Now(), []*flotillav1.Request{q})
 	c.recordResponses(time.Now(), []*flotillav1.Response{r})
-	if n := c.totals.byKind[requests.Write].Count(); n.All() != 2 {
+	if n := c.totals.byKind[requeststats.Write].Count(); n.All() != 2 {
 		t.Errorf("two of three writes were carried out, and the count is %+v", n)
 	}
 }
@@ -51,13 +51,13 @@ func TestTheCommandsOfAFrameAreCounted(t *testing.T) {
 func TestBucketsAreTheSame(t *testing.T) {
 	bounds := latencyBuckets()
 	for i, bound := range bounds {
-		var c requests.Counter
+		var c requeststats.Counter
 		c.Add(time.Duration(bound*float64(time.Second)), 1 /* requests */, 0 /* invalid */, 0 /* failed */)
 		if n := c.Count(); n.Latencies[i] != 1 {
 			t.Errorf("%v s are not in bucket %d, but in %v", bound, i, n.Latencies)
 		}
 	}
-	if n := new(requests.Count); len(n.Latencies) != len(bounds)+1 {
+	if n := new(requeststats.Count); len(n.Latencies) != len(bounds)+1 {
 		t.Errorf("%d buckets for %d bounds", len(n.Latencies), len(bounds))
 	}
 }

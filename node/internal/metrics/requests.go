@@ -3,7 +3,7 @@ package metrics
 import (
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/flotilla-kv/flotilla/internal/base/requests"
+	"github.com/flotilla-kv/flotilla/internal/base/requeststats"
 	"github.com/flotilla-kv/flotilla/internal/redis/resp"
 )
 
@@ -63,10 +63,10 @@ func (c *requestCollector) collectForwarding(metrics chan<- prometheus.Metric, p
 	metrics <- prometheus.MustNewConstMetric(c.forwarded, prometheus.CounterValue, float64(counts.Forwarded), port)
 }
 
-func (c *requestCollector) collectPort(metrics chan<- prometheus.Metric, port string, counts requests.Counts, slow uint64) {
+func (c *requestCollector) collectPort(metrics chan<- prometheus.Metric, port string, counts requeststats.Counts, slow uint64) {
 	bounds := latencyBuckets()
 	for kind, count := range counts {
-		name, buckets, sum := requests.Kind(kind).String(), make(map[float64]uint64, len(bounds)), uint64(0)
+		name, buckets, sum := requeststats.Kind(kind).String(), make(map[float64]uint64, len(bounds)), uint64(0)
 		for i, bound := range bounds {
 			sum += count.Latencies[i]
 			buckets[bound] = sum

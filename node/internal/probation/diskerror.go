@@ -10,7 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/storage/datadir"
 	"github.com/flotilla-kv/flotilla/internal/storage/disk"
 )
@@ -47,7 +47,7 @@ func MarkDiskError(dir string, logger *slog.Logger) {
 func (m *Monitor) uncheckedDiskError() string {
 	checkedAt := m.Files.LastPass().Began
 	for _, f := range *m.Failures.latest.Load() {
-		if oldtext.IsDiskFailure(f.Cause) && checkedAt.Before(f.At) && !f.At.After(time.Now()) {
+		if storedtext.IsDiskFailure(f.Cause) && checkedAt.Before(f.At) && !f.At.After(time.Now()) {
 			return f.Cause
 		}
 	}

@@ -7,7 +7,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
-	"github.com/flotilla-kv/flotilla/internal/base/requests"
+	"github.com/flotilla-kv/flotilla/internal/base/requeststats"
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
 	"github.com/flotilla-kv/flotilla/internal/network/tlsfiles"
 	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
@@ -22,7 +22,7 @@ type Sources struct {
 	// Host returns nil before the node has an identity.
 	Host func() *multiraft.Host
 	// Requests counts the requests of clients at all ports.
-	Requests func() requests.Counts
+	Requests func() requeststats.Counts
 	// Syncs counts the syncs of the log.
 	Syncs func() (all, slow uint64)
 	// Damage counts how often damage was found and repaired.
@@ -90,7 +90,7 @@ func (r *Recorder) totals() *flotillav1.RecentCounts {
 	counts := r.sources.Requests()
 	syncs, slowSyncs := r.sources.Syncs()
 	damageFindings, _ := r.sources.Damage()
-	readsAndWrites := counts[requests.Read].Plus(counts[requests.Write])
+	readsAndWrites := counts[requeststats.Read].Plus(counts[requeststats.Write])
 	t := &flotillav1.RecentCounts{
 		ReadsAndWrites:     readsAndWrites.All(),
 		SlowReadsAndWrites: readsAndWrites.Above(concern.SlowRequest),

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -87,7 +87,7 @@ func ExplainShard(s *topology.State, o topology.Observed, shard shardmap.ShardID
 	x.addFact("it is in group %d (generation %d)", assignment.Group, assignment.Generation)
 	if known {
 		x.addFact("it has been assigned to group %d since config %d (%s): %s", assignedGroup,
-			assigningConfig.Num, topology.TimeText(assigningConfig.Created), oldtext.Reason(assigningConfig.Reason))
+			assigningConfig.Num, topology.TimeText(assigningConfig.Created), storedtext.Reason(assigningConfig.Reason))
 	} else {
 		x.addFact("it has been assigned to group %d since config %d or earlier; the reason is no longer stored", assignedGroup, assigningConfig.Num)
 	}
@@ -96,7 +96,7 @@ func ExplainShard(s *topology.State, o topology.Observed, shard shardmap.ShardID
 		x.addFact("an operator pinned it to group %d: it stays there until it is unpinned or the group is removed", assignedGroup)
 	}
 	if m, moving := topology.MoveOf(s, shard); moving {
-		x.addFact("move %d from group %d to group %d is under way (%v): %s", m.ID, m.From, m.To, m.State, oldtext.Reason(m.Reason))
+		x.addFact("move %d from group %d to group %d is under way (%v): %s", m.ID, m.From, m.To, m.State, storedtext.Reason(m.Reason))
 		if m.Stalled {
 			x.addFact("the move has made no progress for %v: see `flotilla move list` for what it waits for", topology.StalledAfter)
 		}
@@ -215,12 +215,12 @@ func ExplainGroup(s *topology.State, o topology.Observed, id raft.GroupID) (*Exp
 	x.addDamage(p, observed)
 	x.addPins(topology.PlacementOf(s, id))
 	if op, pending := s.PendingFor(id); pending {
-		x.addFact("operation %d (%s) has been under way since %s: %s", op.ID, op.Body.Kind(), topology.TimeText(op.At), oldtext.Reason(op.Reason))
+		x.addFact("operation %d (%s) has been under way since %s: %s", op.ID, op.Body.Kind(), topology.TimeText(op.At), storedtext.Reason(op.Reason))
 	}
 	picked := make(map[raft.NodeID]bool)
 	for _, planned := range Plan(s, o) {
 		if group, onGroup := planned.Group(); onGroup && group == id {
-			x.addFact("next: %s: %s", planned.Body.Kind(), oldtext.Reason(planned.Reason))
+			x.addFact("next: %s: %s", planned.Body.Kind(), storedtext.Reason(planned.Reason))
 			if change, ok := planned.Body.(topology.ChangeMembership); ok {
 				for _, m := range change.Members {
 					picked[m.Node] = true

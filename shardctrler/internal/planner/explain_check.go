@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -112,7 +112,7 @@ func (c *explainCheck) checkShard(id shardmap.ShardID, assignment shardmap.Assig
 		c.fail("shard %d is at group %d:\n%s", id, assignment.Group, text)
 	}
 	if config := c.lastReassignment(id); config != nil && !strings.Contains(text,
-		x.names.Sprintf("since config %d (%s): %s", config.Num, topology.TimeText(config.Created), oldtext.Reason(config.Reason))) {
+		x.names.Sprintf("since config %d (%s): %s", config.Num, topology.TimeText(config.Created), storedtext.Reason(config.Reason))) {
 		c.fail("shard %d came to group %d by config %d, %s:\n%s", id, assigned, config.Num, config.Reason, text)
 	}
 }

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -63,7 +63,7 @@ func ExplainDecision(s *topology.State, id topology.DecisionID) (*Explanation, e
 	case err != nil:
 		x.addFact("it cannot be replayed: %v", err)
 	case difference != "":
-		x.addFact("replayed with the same inputs, the decision would differ: %s", oldtext.Reason(difference))
+		x.addFact("replayed with the same inputs, the decision would differ: %s", storedtext.Reason(difference))
 		x.addFact("an earlier release may have made it, with other rules")
 	default:
 		x.addFact(replaySameText)
@@ -195,9 +195,9 @@ func OperationText(o topology.Operation) phrase.Text {
 func outcomeText(s *topology.State, o topology.Operation, id topology.OperationID) phrase.Text {
 	description := OperationText(o)
 	if id == 0 {
-		return phrase.New("%s: %s: refused, because the state had changed", description, oldtext.Reason(o.Reason))
+		return phrase.New("%s: %s: refused, because the state had changed", description, storedtext.Reason(o.Reason))
 	}
-	return phrase.New("operation %d: %s: %s: %s", id, description, oldtext.Reason(o.Reason), endText(s, o, id))
+	return phrase.New("operation %d: %s: %s: %s", id, description, storedtext.Reason(o.Reason), endText(s, o, id))
 }
 
 // endText says how an operation ended.
@@ -221,7 +221,7 @@ func endText(s *topology.State, o topology.Operation, id topology.OperationID) s
 	if strings.HasSuffix(s.Events[i].Kind, "-refused") {
 		outcome = "not done"
 	}
-	reason := oldtext.Reason(oldtext.WithoutOperation(s.Events[i].Reason, uint64(id)))
+	reason := storedtext.Reason(storedtext.WithoutOperation(s.Events[i].Reason, uint64(id)))
 	return topology.NamesIn(s).Sprintf("%s at %s (%s)", outcome, topology.TimeText(s.Events[i].Time), reason)
 }
 
@@ -383,7 +383,7 @@ func (x *Explanation) addParts(inputs topology.Scene, d *topology.Decision) {
 func explainReassigned(state *topology.State, o topology.Observed, moved topology.Reassigned, reason string) *Explanation {
 	x := &Explanation{Subject: topology.SubjectShard(moved.Shard), names: topology.NamesIn(state)}
 	p, from := newPlanner(state, o), state.Shards[moved.Shard].Group
-	x.addFact("it was assigned from group %d to group %d: %s", from, moved.To, oldtext.Reason(reason))
+	x.addFact("it was assigned from group %d to group %d: %s", from, moved.To, storedtext.Reason(reason))
 	x.addLoad(state, p, moved.Shard)
 	for _, g := range topology.DataGroups(state) {
 		c := Candidate{ID: uint64(g.ID), Chosen: g.ID == moved.To}

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -265,7 +265,7 @@ func (l *lookout) checkLaterPlans() {
 			continue
 		}
 		if planned := Plan(&f.state, f.observed); len(planned) > 0 {
-			l.add(obstacle.Kind, obstacle.Cause, "%s (next: %s)", obstacle.Text, oldtext.Reason(planned[0].Reason))
+			l.add(obstacle.Kind, obstacle.Cause, "%s (next: %s)", obstacle.Text, storedtext.Reason(planned[0].Reason))
 			return
 		}
 	}

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -111,7 +111,7 @@ func (p Protection) check(s *State) error {
 func (p Protection) applyTo(d *draft) {
 	// Earlier levels remember deleted users only in their events.
 	for _, e := range d.Events {
-		name, isDeletion := oldtext.DeletedUser(e.Kind, e.Subject)
+		name, isDeletion := storedtext.DeletedUser(e.Kind, e.Subject)
 		if isDeletion && !hasName(p.Nodes, name) {
 			addFormerUser(d, name)
 		}
@@ -221,7 +221,7 @@ func addFormerUser(d *draft, name string) {
 func Deletions(s *State) map[string]int64 {
 	times := make(map[string]int64)
 	for _, e := range s.Events {
-		if name, isDeletion := oldtext.DeletedUser(e.Kind, e.Subject); isDeletion {
+		if name, isDeletion := storedtext.DeletedUser(e.Kind, e.Subject); isDeletion {
 			times[name] = e.Time
 		}
 	}

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
@@ -27,7 +27,7 @@ func zoneArrivalInEvents(events []Event, now time.Time) int64 {
 		if now.Sub(time.UnixMilli(e.Time)) >= ZonePauseMax {
 			break
 		}
-		if oldtext.GivesFirstZone(e.Kind, e.Reason) {
+		if storedtext.GivesFirstZone(e.Kind, e.Reason) {
 			return e.Time + ZonePauseMax.Milliseconds()
 		}
 	}

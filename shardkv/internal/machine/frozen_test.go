@@ -32,7 +32,7 @@ var frozenImports = map[string]string{
 	"frame":       "AnyType Append BeginAnswer Command Commands CutAnswers Delete EndAnswer Expire Get Incr KeepTTL MustSucceed NoValue Op Previous Put RefusalTracker Result",
 	"largestring": "Decode Head NeedsPages New Overwrite Trim Type",
 	"lockqueue":   "IsKey",
-	"oldtext":     "IsAborted IsWatermark",
+	"storedtext":  "IsAborted IsWatermark",
 	"ownership":   "IsMark",
 	"protocol":    "DamagedPrefix Exported Highest IsImportClient MayRenameFreeze ReadOnlyPrefix Successor Thawing",
 }

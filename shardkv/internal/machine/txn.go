@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -266,7 +266,7 @@ func withVerdict(a *Answer) *Answer {
 	case a == nil || !a.Replayed:
 	case a.Refused == CodeOK:
 		a.Verdict = verdictOf(a.Compared)
-	case oldtext.IsAborted(a.Message):
+	case storedtext.IsAborted(a.Message):
 		return &Answer{Verdict: VerdictAborted, Replayed: true}
 	default:
 		a.Verdict = VerdictAborted

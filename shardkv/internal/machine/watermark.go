@@ -6,7 +6,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
@@ -213,7 +213,7 @@ func (m *Machine) onlyWatermark(b *statestore.Batch, sh *Shard, id SessionID) (u
 	}
 	answerRef := s.answers()[0]
 	a, err := m.recordedAnswer(b, writeNumber{shard: sh, id: id, seq: answerRef.seq}, answerRef)
-	if err != nil || !oldtext.IsWatermark(a.Message) {
+	if err != nil || !storedtext.IsWatermark(a.Message) {
 		return 0, err
 	}
 	return answerRef.seq, nil

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
 )
@@ -127,7 +127,7 @@ func (g Goal) standstill(f Facts, p Progress) string {
 // isCutShort reports whether a forecast lacks later steps.
 func isCutShort(forecast *flotillav1.Foresight) bool {
 	if forecast.CutShort == nil {
-		return slices.ContainsFunc(forecast.WaitingFor, oldtext.IsCutShort)
+		return slices.ContainsFunc(forecast.WaitingFor, storedtext.IsCutShort)
 	}
 	return *forecast.CutShort
 }

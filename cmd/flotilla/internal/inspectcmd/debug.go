@@ -16,7 +16,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
-	"github.com/flotilla-kv/flotilla/internal/ops/bundle"
+	"github.com/flotilla-kv/flotilla/internal/ops/debugbundle"
 	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 )
 
@@ -37,10 +37,10 @@ The command needs no quorum. It needs the rights +flotilla|status and
 		Example: `  flotilla debug bundle report.tar.gz`,
 		Args:    cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
-			if cpu < 0 || cpu > bundle.CPUMax {
-				return cli.Usagef("--cpu-profile %v: want 0 to %v", cpu, bundle.CPUMax)
+			if cpu < 0 || cpu > debugbundle.CPUMax {
+				return cli.Usagef("--cpu-profile %v: want 0 to %v", cpu, debugbundle.CPUMax)
 			}
-			var result bundle.Result
+			var result debugbundle.Result
 			err := writeNewFile(args[0], c.OutOrStdout(), func(w io.Writer) (err error) {
 				result, err = writeBundle(c.Context(), g, w, cpu)
 				return err
@@ -83,11 +83,11 @@ func writeNewFile(name string, stdout io.Writer, write func(io.Writer) error) er
 	return nil
 }
 
-func writeBundle(ctx context.Context, g *cli.Globals, w io.Writer, cpu time.Duration) (bundle.Result, error) {
+func writeBundle(ctx context.Context, g *cli.Globals, w io.Writer, cpu time.Duration) (debugbundle.Result, error) {
 	m, mapErr := admin.Call(ctx, &g.Cluster, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{AnyHash: true})
 	conns, err := g.Cluster.ConnectNodes()
 	if err != nil {
-		return bundle.Result{}, err
+		return debugbundle.Result{}, err
 	}
 	defer conns.Close()
 	conns.AddMembers(m.GetClusterId(), m.GetNodes()...)
@@ -95,7 +95,7 @@ func writeBundle(ctx context.Context, g *cli.Globals, w io.Writer, cpu time.Dura
 	if mapErr == nil {
 		outsiders = slices.DeleteFunc(outsiders, func(server string) bool { return !hasNoCluster(ctx, g.Cluster, server) })
 	}
-	result, err := bundle.Write(ctx, w, bundle.Options{Map: m, Outsiders: outsiders, Conn: conns.Conn, CPU: cpu, Version: cli.VersionLine()})
+	result, err := debugbundle.Write(ctx, w, debugbundle.Options{Map: m, Outsiders: outsiders, Conn: conns.Conn, CPU: cpu, Version: cli.VersionLine()})
 	if mapErr != nil && err != nil && !admin.IsDenied(err) {
 		return result, mapErr // This error says what is wrong with the address.
 	}

@@ -12,7 +12,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/goal"
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -98,7 +98,7 @@ and does not wait for the copies that follow from it, unless you use --wait.
 // explainUnknownSetting replaces the refusal of an earlier release, which takes a later setting for a typo. It returns
 // other errors unchanged.
 func explainUnknownSetting(err error, name string) error {
-	if !oldtext.LacksSetting(err.Error(), name) {
+	if !storedtext.LacksSetting(err.Error(), name) {
 		return err
 	}
 	switch name {

@@ -17,7 +17,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
-	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
@@ -344,7 +344,7 @@ func (s *userSetter) send(ctx context.Context, c userfile.Change, isLast bool) e
 	response, err := changeAccess(ctx, s.g,
 		&flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_SetUser{SetUser: set}, Confirm: isLast})
 	s.unconfirmed = response.GetUnconfirmedNodes()
-	if err != nil && oldtext.LacksUserLimits(err.Error()) {
+	if err != nil && storedtext.LacksUserLimits(err.Error()) {
 		return errors.New(access.LimitLevelRefusal)
 	}
 	return err

@@ -1,0 +1,118 @@
+package storedtext
+
+import (
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
+)
+
+// This file recognises what the config group stores: the subjects of events, and the reasons of events, configs,
+// operations and moves.
+
+// NodeOfSubject returns the node that an event is about, or 0.
+func NodeOfSubject(subject string) (id uint64) {
+	if _, err := fmt.Sscanf(subject, "node %d", &id); err != nil {
+		return 0
+	}
+	return id
+}
+
+// IsUserSubject reports whether an event is about a user.
+func IsUserSubject(subject string) bool { return strings.HasPrefix(subject, "user ") }
+
+// DeletedUser returns the user whose deletion an event records, if it records one.
+func DeletedUser(kind, subject string) (name string, isDeletion bool) {
+	return strings.TrimPrefix(subject, "user "), kind == "delete-user"
+}
+
+// HasRules reports whether the reasons of a kind of event are the rules of a user, which contain patterns of keys.
+func HasRules(kind string) bool { return kind == "set-user" }
+
+// HiddenRules replaces such a reason for those who may not see it.
+const HiddenRules = "the rules are hidden"
+
+// GivesFirstZone reports whether an event says that a node without a zone has restarted with one.
+func GivesFirstZone(kind, reason string) bool {
+	const noZone = ` zone "" addr `
+	after, before, _ := strings.Cut(reason, ", before name ")
+	return kind == "register" && strings.Contains(before, noZone) && !strings.Contains(after, noZone)
+}
+
+// HasUsersText reports whether the reasons of a kind of event may have unquoted text from users, such as rules, zones,
+// addresses or paths. Such a reason must be shown as it is.
+func HasUsersText(kind string) bool {
+	switch kind {
+	case "register", "set", "set-user", "damage-found", "damage-repaired", "repair-impossible":
+		return true
+	}
+	return false
+}
+
+var (
+	// word matches a quoted string, which may be truncated, or a node with its name, or else any other word.
+	word = regexp.MustCompile(`"(?:[^"\\]|\\.)*"?|\b[Nn]ode \d+ \(\S+\)|[^\s"]+`)
+	// numbers matches a word that is a number or a member, apart from punctuation.
+	numbers = regexp.MustCompile(`^(\(?\d+|\d+@\d+(\(learner\))?(\(gone\))?)[),.:;]*$`)
+	number  = regexp.MustCompile(`0|[1-9]\d{0,17}`)
+)
+
+// Reason separates a stored reason into its words and its numbers again, so that it can be shown like a new message.
+// Quoted strings and the names of nodes stay as they are. See also HasUsersText.
+func Reason(stored string) phrase.Text {
+	var args []any
+	format := word.ReplaceAllStringFunc(stored, func(w string) string {
+		if !numbers.MatchString(w) {
+			return strings.ReplaceAll(w, "%", "%%")
+		}
+		return number.ReplaceAllStringFunc(w, func(digits string) string {
+			n, _ := strconv.ParseUint(digits, 10, 64) // 18 digits always fit.
+			args = append(args, n)
+			return "%d"
+		})
+	})
+	return phrase.New(format, args...)
+}
+
+// WithoutOperation removes the ID of an operation from the start of an event's reason.
+func WithoutOperation(reason string, id uint64) string {
+	return strings.TrimPrefix(reason, fmt.Sprintf("operation %d: ", id))
+}
+
+var moveFigures = regexp.MustCompile(`: pause (\d{1,18}) us, (-?\d{1,18}) bytes$`)
+
+// CutMoveFigures removes the pause and the size of a move from the end of a reason.
+func CutMoveFigures(reason string) (rest string, pauseMicros, bytes int64, found bool) {
+	match := moveFigures.FindStringSubmatch(reason)
+	if match == nil {
+		return reason, 0, 0, false
+	}
+	// The pattern allows at most 18 digits, so parsing cannot fail.
+	pauseMicros, _ = strconv.ParseInt(match[1], 10, 64)
+	bytes, _ = strconv.ParseInt(match[2], 10, 64)
+	return strings.TrimSuffix(reason, match[0]), pauseMicros, bytes, true
+}
+
+var memberList = regexp.MustCompile(`(become|with|replicas|of|epoch \d+:)((?: \d+@\S+)+)$`)
+
+// CutMembers removes a list of members, such as "1@n1 4@n2(learner)", from the end of a reason. It words the rest so that
+// a list of nodes can follow instead. members is nil if there is no such list.
+func CutMembers(reason string) (rest string, members []string) {
+	match := memberList.FindStringSubmatch(reason)
+	if match == nil {
+		return reason, nil
+	}
+	link := " replicas on "
+	switch match[1] {
+	case "become":
+		link = " "
+	case "replicas":
+		link = " on "
+	}
+	return strings.TrimSuffix(reason, match[2]) + link, strings.Fields(match[2])
+}
+
+// IsDiskFailure reports whether the stored cause of a node's failure casts doubt on its files.
+func IsDiskFailure(cause string) bool { return cause == "a disk error" || cause == "a damaged log" }

@@ -1,0 +1,30 @@
+package storedtext
+
+import (
+	"cmp"
+	"testing"
+)
+
+func TestReason(t *testing.T) {
+	names := func(id uint64) string { return map[uint64]string{1: "n1", 2: "n3"}[id] }
+	for stored, shown := range map[string]string{
+		"node 2 leads, but node 1 is preferred":       "node 2 (n3) leads, but node 1 (n1) is preferred",
+		"Node 2: its disk is 90 % full":               "Node 2 (n3): its disk is 90 % full",
+		"epoch 3: 1@1 4@2(learner) 5@9":               "epoch 3: 1@n1 4@n3(learner) 5@9",
+		"for 1 shards in 1 groups of 1 replicas":      "for 1 shard in 1 group of 1 replica",
+		"1 nodes are up (1 cores), and 1 copies wait": "1 node is up (1 core), and 1 copy waits",
+		`the zone "a \" 1 keys node 2 " has 1 keys`:   `the zone "a \" 1 keys node 2 " has 1 key`,
+		// These stay as they are.
+		"node 2 (n3) is down, and so is node 1 (4@2)": "",
+		"11 replicas, 0.1 cores and 1,001 keys":       "",
+		"0 of 1 replicas, and shard 1 moves":          "",
+		"mynode 2 has /data/node 2/log and 100%d":     "",
+		"007 and 123456789012345678001234567890":      "",
+		`the truncated "wave 1 shards`:                "",
+	} {
+		text := Reason(stored)
+		if got, want := text.Show(names), cmp.Or(shown, stored); got != want || text.String() != stored {
+			t.Errorf("%q is read as %q and shown as %q, want %q", stored, text, got, want)
+		}
+	}
+}

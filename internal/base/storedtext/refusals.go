@@ -1,0 +1,68 @@
+package storedtext
+
+import (
+	"regexp"
+	"strings"
+)
+
+// IsDenied reports whether a request was refused for lack of rights.
+func IsDenied(message string) bool { return strings.HasPrefix(message, "NOPERM ") }
+
+// IsReadOnly reports whether a write was refused because the cluster takes none.
+func IsReadOnly(message string) bool { return strings.HasPrefix(message, "READONLY ") }
+
+// IsDamaged reports whether a request needs data that a replica has lost.
+func IsDamaged(message string) bool { return strings.HasPrefix(message, "data is damaged: ") }
+
+// IsTimedOut reports whether a request's time has run out at the node.
+func IsTimedOut(message string) bool { return message == "no answer in time" }
+
+const (
+	notInitialised = "there is no cluster yet: run flotilla init at one node"
+	notJoined      = "this node belongs to no cluster yet"
+)
+
+// IsNotInitialised reports whether a node says that there is no cluster yet.
+func IsNotInitialised(message string) bool { return strings.HasPrefix(message, notInitialised) }
+
+// IsNotJoined reports whether a node says that it has no cluster, although one may exist.
+func IsNotJoined(message string) bool { return strings.HasPrefix(message, notJoined) }
+
+// MentionsNoCluster reports whether any part of a message says that a node has no cluster.
+func MentionsNoCluster(message string) bool {
+	return strings.Contains(message, notInitialised) || strings.Contains(message, notJoined)
+}
+
+// IsNodeRemoved reports whether a registration was refused because the node was removed.
+func IsNodeRemoved(message string) bool {
+	return strings.HasPrefix(message, "this node was removed from the cluster")
+}
+
+var shardNotLost = regexp.MustCompile(`^shard \d+ is not known to be lost`)
+
+// IsShardNotLost reports whether an order to remake a shard was refused because the shard is not lost.
+func IsShardNotLost(message string) bool { return shardNotLost.MatchString(message) }
+
+// LacksSetting reports whether a node has refused a setting because its release does not know it.
+func LacksSetting(message, name string) bool {
+	return strings.HasPrefix(message, `there is no setting "`+name+`"`)
+}
+
+// HasOtherFounders reports whether a node of package rsm has opened a group with another list of founders.
+func HasOtherFounders(message string) bool {
+	return strings.Contains(message, "has opened the group with other founders")
+}
+
+// IsOnlyUnknown reports whether a message says no more than the code UNKNOWN.
+func IsOnlyUnknown(message string) bool { return message == "outcome unknown" }
+
+// CutInternalError removes the words that only repeat the code INTERNAL from the start of a message.
+func CutInternalError(message string) (rest string, found bool) {
+	return strings.CutPrefix(message, "internal error")
+}
+
+// LacksUserLimits reports whether the leader of the config group has refused a user's limit as an unknown rule.
+func LacksUserLimits(message string) bool {
+	const prefix = "Error in ACL SETUSER modifier '"
+	return strings.Contains(message, prefix+"max-rate=") || strings.Contains(message, prefix+"max-connections=")
+}

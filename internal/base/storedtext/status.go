@@ -1,0 +1,59 @@
+package storedtext
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+)
+
+// This file recognises the lines of a status, a node report or a forecast.
+
+// WaitsForMoreNodes reports whether too few nodes are up to create the first groups.
+func WaitsForMoreNodes(line string) bool { return strings.HasPrefix(line, "more nodes: ") }
+
+// WaitsForLeader reports whether a line is about a missing leader.
+func WaitsForLeader(line string) bool { return strings.HasPrefix(line, "a leader of group ") }
+
+// WaitsForRemake reports whether a line is about lost shards.
+func WaitsForRemake(line string) bool { return strings.HasPrefix(line, "an operator: shards ") }
+
+// WaitsForWork reports whether a line is about a move or an operation.
+func WaitsForWork(line string) bool {
+	return strings.HasPrefix(line, "move ") || strings.HasPrefix(line, "operation ")
+}
+
+// IsFromNode reports whether a line of the cluster's status repeats that of a node.
+func IsFromNode(line string) bool { return strings.HasPrefix(line, "node ") }
+
+// OmitsOthers reports whether a line ends a list that was too long.
+func OmitsOthers(line string) bool { return line == "more of the same kind" }
+
+// IsCutShort reports whether a line of a forecast says that planning has stopped before its end.
+func IsCutShort(line string) bool { return strings.HasPrefix(line, "planning stopped") }
+
+var probation = regexp.MustCompile(`^node \d+ \(.*\) is on probation`)
+
+// IsProbation reports whether a warning of the planner is about a node on probation.
+func IsProbation(line string) bool { return probation.MatchString(line) }
+
+// WantedConfigReplicas returns the number of replicas that the config group waits for, or 0 for any other line.
+func WantedConfigReplicas(line string) (replicas uint32) {
+	if _, err := fmt.Sscanf(line, "the config group to have %d replicas", &replicas); err != nil {
+		return 0
+	}
+	return replicas
+}
+
+// GroupOfWait returns the group that a line is about, or 0.
+func GroupOfWait(line string) (group uint64) {
+	_, rest, _ := strings.Cut(line, " of group ")
+	if _, err := fmt.Sscanf(rest, "%d", &group); err != nil {
+		return 0
+	}
+	return group
+}
+
+// CutNode returns what a node waits for, if a line of the cluster's status comes from that node.
+func CutNode(line string, id uint64, name string) (wait string, found bool) {
+	return strings.CutPrefix(line, fmt.Sprintf("node %d (%s): ", id, name))
+}
