@@ -7,6 +7,19 @@
 //	go run ./tests/mutants -list          print the table: name, broken rule, tests
 //	go run ./tests/mutants -sim 2000      also run 2,000 seeds of each simulation on them
 //
+// # What deserves a row
+//
+// A row quotes source text, so each change of that text has to mend the row. That
+// price is worth paying for three kinds of rules:
+//
+//   - data: nothing is lost, no result is wrong, acknowledged writes are durable and
+//     take effect once, and stored entries apply as they always did.
+//   - order: operations take effect, and are seen, in the promised order.
+//   - rights: nobody reads or changes what they may not.
+//
+// Tuning (speed, cost, fairness, balance, pacing, the use of memory) and wording
+// (messages, status, help) have tests, but no rows.
+//
 // # The table
 //
 // A mutant is a row in table_*.go. It has a name, the rule that it breaks, one or
@@ -28,7 +41,6 @@
 //   - page: a part of a large collection or string, or of a shard's copy.
 //   - moment: a reading of a group's hybrid logical clock.
 //   - home: the group that decides a transaction on several groups.
-//   - fence: makes plain writes wait for a program that has failed because of them.
 //   - chain: the calls of one lane that are sent together.
 //   - basis: what a batch has read, and must still be unchanged when the batch is applied.
 //   - intent: the writes that a participant of a transaction stores until it learns the decision.

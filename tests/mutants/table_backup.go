@@ -18,12 +18,6 @@ func backupMutants() []*mutant {
 			killers: by("./internal/backup/repository", "TestAFailedSyncIsNotABackup"),
 		},
 		{
-			name:    "restore-skips-bulk-loading",
-			breaks:  "replicas write restored data directly as table files",
-			changes: in("shardkv/internal/machine/load.go", "b.Bulk()", ""),
-			killers: by("./shardkv/internal/machine", "TestARestoreIsBulkData"),
-		},
-		{
 			name:    "cut-includes-later-writes",
 			breaks:  "a backup contains nothing that happened after its cut, the point in time that it restores",
 			changes: in("shardkv/rebuild/rebuild.go", "if g.machine.Moment() > cut {", "if g.machine.Moment() > cut+1 {"),
@@ -84,12 +78,6 @@ func backupMutants() []*mutant {
 			killers: by(backup, "TestASlowComputerChangesNoTimes"),
 		},
 		{
-			name:    "restarted-archive-ends",
-			breaks:  "a restarted archive waits for the cluster",
-			changes: in("internal/backup/archive.go", "a.hasSavedRecord = a.hasSavedRecord || slices", "a.hasSavedRecord = a.hasSavedRecord && slices"),
-			killers: by(backup, "TestARestartedArchiveWaitsForTheCluster"),
-		},
-		{
 			name:    "join-of-records-drops-clock-changes",
 			breaks:  "merged backup records still show when the clocks were changed",
 			changes: in("internal/backup/keep.go", "step.mustBeKept()", "false"),
@@ -138,33 +126,9 @@ func backupMutants() []*mutant {
 			killers: by(repository, "TestNothingIsStoredWithoutTheLock"),
 		},
 		{
-			name:    "dead-process-keeps-lock-if-pid-is-reused",
-			breaks:  "a dead process's lock ends at once, even if its PID was reused",
-			changes: in(files+"process_linux.go", `currentStart != "" && currentStart != start`, `currentStart == "" && currentStart != start`),
-			killers: by(repository, "TestTheLockOfADeadProcess"),
-		},
-		{
-			name:    "archive-gives-up",
-			breaks:  "an archive runs until it is stopped",
-			changes: in("internal/backup/archive.go", ":= !a.hasSavedRecord && ", ":= "),
-			killers: by("./internal/backup", "TestAnArchiveGoesOn"),
-		},
-		{
-			name:    "log-given-up-early",
-			breaks:  "a group is copied again only if no replica still has the log",
-			changes: in("internal/backup/cluster.go", "compactedCount == len(nodes) ||", "compactedCount > 0 ||"),
-			killers: by("./internal/backup", "TestALogIsGoneOnlyIfNoReplicaHasIt"),
-		},
-		{
 			name:    "log-not-kept-for-archives",
 			breaks:  "the nodes keep the log that an archive needs",
 			changes: in("raft/multiraft/trimmer.go", "archiveBytes := t.archiveMax.Load()", "archiveBytes := int64(0)"),
-			killers: by("./raft/multiraft", "TestAnArchiveFindsTheLogAgain"),
-		},
-		{
-			name:    "archives-fill-the-disk",
-			breaks:  "no log is kept for archives while the disk is nearly full",
-			changes: in("raft/multiraft/trimmer.go", "archiveBytes = 0", ""),
 			killers: by("./raft/multiraft", "TestAnArchiveFindsTheLogAgain"),
 		},
 		{
@@ -178,6 +142,185 @@ func backupMutants() []*mutant {
 			breaks:  "a backup record that is stored under the name of another record is refused",
 			changes: in(files+"record.go", `hash.Write([]byte(file + "\n"))`, `hash.Write([]byte("\n"))`),
 			killers: by(repository, "TestEachDamageIsFound"),
+		},
+	}
+}
+
+// insertMutants returns bugs in the restore of missing keys beside clients.
+func insertMutants() []*mutant {
+	const pkg, cli = "./shardkv/internal/machine", "./cmd/flotilla"
+	const insert, stage = "shardkv/internal/machine/insert.go", "shardkv/internal/machine/stage.go"
+	return []*mutant{
+		{
+			name:    "insert-overwrites",
+			breaks:  "a restore never changes a key that exists",
+			changes: in(insert, "	case exists:\n", "	case exists && p.Stage == 0:\n"),
+			killers: by(pkg, "TestRandomInserts"),
+		},
+		{
+			name:    "insert-ignores-locks",
+			breaks:  "a restore leaves the keys of a transaction alone",
+			changes: in(insert, "x.target.locked(p.Name) ||", "x.target.locked(nil) ||"),
+			killers: by(pkg, "TestInsertWritesOnlyMissingKeys"),
+		},
+		{
+			name:    "insert-misses-a-clear",
+			breaks:  "a collection is restored whole or not at all",
+			changes: in(stage, "x.get(keyname.Page(key, id, lastPage))", "x.get(keyname.Remnant(key, id))"),
+			killers: by(cli, "TestAListThatIsClearedOrWrittenDuringItsRestore"),
+		},
+		{
+			name:    "insert-stage-never-ends",
+			breaks:  "a restore that is killed leaves no pages",
+			changes: in("shardkv/internal/machine/expiry.go", "r.Type == typeStage &&", "r.Type == typeCleanup &&"),
+			killers: by(cli, "TestALiveRestoreIsRunAgainAfterAKill"),
+		},
+		{
+			name:    "insert-restart-drops-a-stage",
+			breaks:  "replicas stay equal, whenever they restart",
+			changes: in("shardkv/internal/machine/collection.go", "if !isStageMarker(it.Value()) {", "if !isStageMarker(nil) {"),
+			killers: by(pkg, "TestRandomInserts"),
+		},
+		{
+			name:    "insert-standby-lacks-staged-pages",
+			breaks:  "a standby gets all pages of a restored collection",
+			changes: in("shardkv/internal/machine/served.go", "p.Root != nil && p.Stage != 0", "p.Root != nil && p.Stage == 0"),
+			killers: by(cli, "TestAStandbyThatStartsDuringALiveRestoreGetsAllPages"),
+		},
+	}
+}
+
+// undoMutants returns bugs with which undoing a delete does harm.
+func undoMutants() []*mutant {
+	return []*mutant{
+		{
+			name:    "restore-brings-locks-back",
+			breaks:  "a live restore gives no lock a second holder",
+			changes: in("internal/keys/presence/presence.go", "if expiry != 0 && lockqueue", "if expiry < 0 && lockqueue"),
+			killers: by("./cmd/flotilla", "TestUndoBringsNoLockBack"),
+		},
+		{
+			name:    "restore-brings-workers-back",
+			breaks:  "a live restore adds no entry to the table of a set",
+			changes: in("internal/keys/presence/presence.go", `"}/table/worker/"`, `"}/table/nobody/"`),
+			killers: by("./cmd/flotilla", "TestUndoBringsNoWorkerBack"),
+		},
+		{
+			name:    "repair-removes-live-workers",
+			breaks:  "the repair of a set's table deletes only the entries of workers that have ended",
+			changes: in("internal/partitions/store/conflict.go", "holder.Token > entry.lease", "holder.Token != entry.lease"),
+			killers: by("./client/partition", "TestALeaseThatHasReturnedCostsNoLiveWorkerItsEntry"),
+		},
+	}
+}
+
+// slipMutants returns bugs in the guards against mistakes of operators.
+func slipMutants() []*mutant {
+	const tool = "./cmd/flotilla"
+	return []*mutant{
+		{
+			name:    "slip-damaged-piece-reused",
+			breaks:  "a backup does not build on a damaged file",
+			changes: in("internal/backup/repository/writer.go", "exists && r.isReusable(ctx, path)", "exists"),
+			killers: by("./internal/backup/repository", "TestADamagedPieceIsNotReused"),
+		},
+		{
+			name:    "slip-retention-trusts-the-clock",
+			breaks:  "a clock that is ahead deletes no backups",
+			changes: in("internal/backup/backupjob/prune.go", ".Add(-clockLead(records))", ""),
+			killers: by("./internal/backup/backupjob", "TestKeepWithAClockThatIsAhead"),
+		},
+		{
+			name:    "slip-revisions-repeat",
+			breaks:  "a second restore does not reuse the revisions of the first",
+			changes: in("internal/etcd/store/standalone.go", "e.revision < startRevision", "false"),
+			killers: by(tool, "TestEachRestoreGivesHigherRevisions"),
+		},
+		{
+			name:    "slip-restore-overwrites-client-writes",
+			breaks:  "a restore of some keys keeps the writes of clients",
+			changes: in("shardkv/internal/machine/load.go", "if exists && (old.Type", "if false && (old.Type"),
+			killers: by(tool, "TestARestoreOfSomeKeysKeepsAWriteAfterItsLastCheck"),
+		},
+		{
+			name:    "slip-abandoned-restore-succeeds",
+			breaks:  "a restore fails if it was abandoned and its keys were deleted",
+			changes: in("internal/backup/restoreend.go", "if !response.GetRestored() {", "if response == nil {"),
+			killers: by(tool, "TestARestoreIsEitherCompletedOrAbandoned"),
+		},
+		{
+			name:    "slip-versions-repeat",
+			breaks:  "a second restore does not reuse the versions of the first",
+			changes: in("shardkv/internal/machine/load.go", "max(c.VersionFloor, m.versionBase())", "c.VersionFloor"),
+			killers: by(tool, "TestEachRestoreGivesHigherVersions"),
+		},
+		{
+			name:    "slip-rejoin-deletes-last-copy",
+			breaks:  "a removed node keeps its data while a group has no majority",
+			changes: in("node/internal/rejoin/majorities.go", "aliveVoters <= voters/2", "aliveVoters < 0"),
+			killers: by(tool, "TestARemovedNodeKeepsWhatMayBeTheLastCopy"),
+		},
+		{
+			name:    "slip-archive-replaces-good-backup",
+			breaks:  "a backup record that lacks some shards replaces no backup",
+			changes: in("internal/backup/backupjob/archive.go", "r.LacksShards = a.lostShards.areLost", ""),
+			killers: by(tool, "TestABackupWithLostShardsIsRefused"),
+		},
+		{
+			name:    "slip-backup-fills-mount-point",
+			breaks:  "a backup location that has become empty is refused",
+			changes: in("internal/backup/backupjob/location.go", "if wasUsed {", "if wasUsed && false {"),
+			killers: by(tool, "TestALocationThatHasBecomeEmptyIsRefused"),
+		},
+		{
+			name:   "slip-closed-cluster-takes-location",
+			breaks: "a cluster that cannot be backed up does not take over a backup location",
+			changes: in("internal/backup/backupjob/guards.go",
+				"case closure == nil:", "case closure.GetReason() != flotillav1.Closure_FREEZE:"),
+			killers: by(tool, "TestTheWrongClusterDoesNotTakeALocationOver"),
+		},
+		{
+			name:   "slip-lost-shards-hidden",
+			breaks: "every node reports lost shards",
+			changes: in("shardctrler/status_planner.go",
+				"splitLostShards(plannerWaits)", "splitLostShards(plannerWaits[:0])"),
+			killers: by(tool, "TestABackupWithLostShardsIsRefused"),
+		},
+		{
+			name:    "slip-needed-node-removed",
+			breaks:  "a replica that has lost entries does not count towards a majority",
+			changes: in("shardctrler/removal.go", " && !replica.GetSuspect()", ""),
+			killers: by(tool, "TestANodeThatAGroupNeedsIsNotRemoved"),
+		},
+		{
+			name:    "slip-any-answer-confirms",
+			breaks:  "only the input 'y' or 'yes' confirms a command",
+			changes: in("cmd/flotilla/internal/cli/confirm.go", "line == \"y\" ||", "line != \"\" ||"),
+			killers: by(tool, "TestQuestionsOnATerminal"),
+		},
+		{
+			name:    "slip-foreign-state-opened",
+			breaks:  "a node refuses the state of another node",
+			changes: in("internal/storage/datadir/owner.go", "case owner == randomID:", "case owner != \"\":"),
+			killers: by("./node", "TestLogAndStateMustBelongTogether"),
+		},
+		{
+			name:    "slip-recovery-revives-users",
+			breaks:  "a node brings its newer users into a recovered cluster",
+			changes: in("shardctrler/registrar.go", "request.UsersBeforeRecovery = c.maps.earlierUsers.toWire()", ""),
+			killers: by(tool, "TestARecoveryKeepsTheNewestUsers"),
+		},
+		{
+			name:    "slip-users-of-another-log",
+			breaks:  "users from before two recoveries do not count as newer",
+			changes: in("node/internal/recovery/recovery.go", "m.ClusterID == oldCluster && m.Revision == 0", "false"),
+			killers: by(tool, "TestUsersFromBeforeTwoRecoveriesAreNotNewer"),
+		},
+		{
+			name:    "slip-node-follows-a-second-recovery",
+			breaks:  "a node that has run after one recovery does not follow a different recovery",
+			changes: in("node/internal/recovery/recovery.go", "case !canLeaveRecovery(fs, log, dataDir, oldCluster):", "case false:"),
+			killers: by("./node", "TestAMistakenRecoveryIsCorrected"),
 		},
 	}
 }

@@ -3,8 +3,8 @@ package main
 // bundleMutants returns bugs in bundles. A bundle is one transaction with the operations of several callers, its members.
 func bundleMutants() []*mutant {
 	const (
-		routing, glue  = "./internal/routing", "internal/routing/bundles.go"
-		pkg, scheduler = "./internal/routing/internal/bundle", "internal/routing/internal/bundle/scheduler.go"
+		routing, glue = "./internal/routing", "internal/routing/bundles.go"
+		pkg           = "./internal/routing/internal/bundle"
 	)
 	seeds := []killer{{pkg: "./tests/sim", test: "TestBundles", args: []string{"-seeds", "100"}}}
 	return []*mutant{
@@ -13,18 +13,6 @@ func bundleMutants() []*mutant {
 			breaks:  "a member reads again if one of its keys has changed",
 			changes: in(glue, "slices.ContainsFunc(t.reads.changedShards, c.usesShard)", "false"),
 			killers: seeds,
-		},
-		{
-			name:    "bundle-ignores-reply-limits",
-			breaks:  "each member has its own reply limit",
-			changes: in(glue, "c.exceedsReplyLimit(bytes)", "bytes < 0"),
-			killers: by(routing, "TestEachReadInABundleHasItsOwnReplyLimit"),
-		},
-		{
-			name:    "bundle-takes-reads-of-silent-groups",
-			breaks:  "a group without a majority delays only those who need it",
-			changes: in(glue, " || now.Sub(g.answeredAt) > answerAgeMax", ""),
-			killers: by(routing, "TestASilentGroupDelaysOtherReadsOnlyBriefly"),
 		},
 		{
 			name:    "bundle-dissolves-in-doubt",
@@ -57,70 +45,104 @@ func bundleMutants() []*mutant {
 			killers: seeds,
 		},
 		{
-			name:    "bundle-scatters-after-a-cancel",
-			breaks:  "a cancelled call does not make the other writes of a hot key queue one by one",
-			changes: in(glue, "case hasLostMember,", "case hasLostMember && false,"),
-			killers: by(routing, "TestCancelledWritesDoNotScatterTheOtherMembers"),
-		},
-		{
-			name:    "bundle-scatters-after-a-move",
-			breaks:  "after a move, the writes that still have the same groups form a new bundle",
-			changes: in(glue, "const bundlesMax = 3", "const bundlesMax = 1"),
-			killers: by(routing, "TestABundleOfWritesDoesNotFollowAShard"),
-		},
-		{
-			name:    "bundle-scatters-readers-of-a-changing-key",
-			breaks:  "the readers of a key that keeps changing lock it together",
-			changes: in("internal/routing/multiread.go", "!r.bundler.addAgain(now, t.call)", "true"),
-			killers: by(routing, "TestReadersOfAChangingKeyLockItTogether"),
-		},
-		{
-			name:    "bundle-mixes-reads-and-writes",
-			breaks:  "a read that locks its keys shares no bundle with a write",
-			changes: in(glue, "d.IsLockingRead = c.kind == kindRead", ""),
-			killers: by(routing, "TestReadersOfAChangingKeyLockItTogether"),
-		},
-		{
-			name:    "bundle-waits-for-a-lost-member",
-			breaks:  "a locked key of a member that has ended does not make the others time out",
-			changes: in("internal/routing/transaction.go", "t.hasMemberInDoubt() && !t.inDoubt {", "t.hasMemberInDoubt() && false {"),
-			killers: by(routing, "TestABundleDoesNotWaitForTheKeyOfAMemberThatHasLeft"),
-		},
-		{
-			name:    "bundle-misses-early-writes",
-			breaks:  "writes that began before their key was hot do not time out",
-			changes: in(glue, "dissolvedCount == 0 &&", "dissolvedCount < 0 &&"),
-			killers: by("./tests/virtual", "TestEightClientsShareTwoHotKeysWithoutTimeouts"),
-		},
-		{
-			name:    "bundle-takes-a-refused-write-again",
-			breaks:  "the members of a refused bundle go alone until each has its own error",
-			changes: in(glue, "dissolvedCount == 0 &&", "dissolvedCount >= 0 &&"),
-			killers: by(routing, "TestTheMemberOfARefusedBundleStaysAlone"),
-		},
-		{
 			name:    "bundle-member-gets-another-groups-error",
 			breaks:  "a refused transaction reports its refusal, and not why another step is retried",
 			changes: in("internal/routing/transaction.go", "\t\tfailure.setDetail(f.detail())\n", ""),
 			killers: by(routing, "TestARefusalIsNotHiddenByTheRetryOfAnotherStep"),
 		},
+	}
+}
+
+// fetchMutants returns bugs in reads of several groups, mostly in their stale fetches.
+func fetchMutants() []*mutant {
+	const (
+		routing = "./internal/routing"
+		rules   = "internal/routing/stalefetch.go"
+		read    = "internal/routing/multiread.go"
+		changes = "shardkv/internal/reads/changes.go"
+	)
+	return []*mutant{
 		{
-			name:    "bundle-keeps-a-stray-member",
-			breaks:  "no member depends on a group that it does not need",
-			changes: in(glue, "return !t.bundle.HasGroups(groups)", "return false"),
-			killers: by(routing, "TestABundleOfWritesDoesNotFollowAShard"),
+			name:    "check-trusts-a-page-without-its-owner",
+			breaks:  "a page that may be newer than the first read counts as changed, unless its owner is unchanged",
+			changes: in(changes, "return len(ownersToCheck) > 0", "return false"),
+			killers: by("./shardkv", "TestAPageIsCheckedAgain"),
 		},
 		{
-			name:    "bundle-counts-as-one-transaction",
-			breaks:  "the metric counts the transactions of callers",
-			changes: in("internal/routing/commit.go", "uint32(t.bundle.size)", "1"),
-			killers: by("./tests/virtual", "TestTransactionsOnTwoHotKeysShareCommits"),
+			name:    "check-takes-a-receipt-for-a-page",
+			breaks:  "a new receipt counts as a change, although its owner is unchanged",
+			changes: in(changes, "keyspace.Kind(r.Type) != keyspace.KindReceipt", "keyspace.Kind(r.Type) != 0"),
+			killers: by("./shardkv", "TestAPageIsCheckedAgain"),
 		},
 		{
-			name:    "bundle-keeps-all-queues",
-			breaks:  "the number of queues is bounded by the number of calls",
-			changes: in(scheduler, "return q.calls == 0 }", "return false }"),
-			killers: by(pkg, "TestTheNumberOfQueuesIsBounded"),
+			name:    "stale-fetch-not-checked",
+			breaks:  "the leaders check what a stale fetch has read",
+			changes: in(read, "case t.call.Request.GetSkipSnapshot():", "case t.call.Request.GetSkipSnapshot(), len(s.staleParties) > 0:"),
+			killers: by("./tests/sim", "TestStaleFetches"),
+		},
+		{
+			name:    "stale-fetch-checked-by-a-stale-read",
+			breaks:  "a check is never stale",
+			changes: in(rules, " || !c.party.txn.fetchesValues()", ""),
+			killers: by(routing, "TestAMissPausesTheStaleFetchesOfItsGroup"),
+		},
+		{
+			name:    "stale-fetch-returned-although-changed",
+			breaks:  "a stale fetch that fails its check is discarded",
+			changes: in(read, "if answer.GetChanged() {", "if answer.GetChanged() && len(s.staleParties) == 0 {"),
+			killers: by("./tests/sim", "TestStaleFetches"),
+		},
+		{
+			name:    "stale-fetch-of-one-group",
+			breaks:  "a read of one group has no check, so it is not stale",
+			changes: in(rules, " && len(t.parties) > 1", ""),
+			killers: by(routing, "TestAFetchIsStaleOnlyIfTheCheckSeesEveryChange"),
+		},
+		{
+			name:    "stale-fetch-without-snapshot",
+			breaks:  "a read with SkipSnapshot has no check, so it is not stale",
+			changes: in(rules, " && !q.GetSkipSnapshot()", ""),
+			killers: by(routing, "TestAFetchIsStaleOnlyIfTheCheckSeesEveryChange"),
+		},
+		{
+			name:    "stale-fetch-refusal-ends-read",
+			breaks:  "a refusal that rests on an old state does not reach the caller",
+			changes: in("internal/routing/localreads.go", "if a.isStaleFetch() && ruleFor(cause).next == actionGiveUp {", "if false {"),
+			killers: by(routing, "TestARefusedStaleFetchIsRepeated"),
+		},
+	}
+}
+
+// contendedMutants returns bugs that the load of tests/internal/contended must find on whole nodes.
+func contendedMutants() []*mutant {
+	const glue, read = "internal/routing/bundles.go", "internal/routing/multiread.go"
+	killers := by("./tests/virtual", "TestContendedHistories")
+	return []*mutant{
+		{
+			name:    "contended-writes-share-results",
+			breaks:  "each write in a bundle gets its own results",
+			changes: in(glue, "first := c.txn.member.firstOp", "first := c.txn.member.firstOp\nif c.kind == kindWrite {\nfirst = 0\n}"),
+			killers: killers,
+		},
+		{
+			name:    "contended-write-in-doubt-counts-as-failed",
+			breaks:  "a member that ends during the Decide has an unknown outcome",
+			changes: in("internal/routing/call.go", "carrier := c.carrier(); carrier != nil {", "carrier := c.framing.parent; carrier != nil {"),
+			killers: killers,
+		},
+		{
+			name:   "contended-port-returns-stale-fetches",
+			breaks: "the leaders check what a node has fetched for its Redis clients",
+			changes: in(read, "case !s.checking:", "case !s.checking && len(s.staleParties) > 0 && r.options.Self != nil:\n"+
+				"r.finish(now, t.call, &flotillav1.Response{Compared: true, Results: s.results}, nil)\ncase !s.checking:"),
+			killers: killers,
+		},
+		{
+			name:   "contended-port-ignores-changes-in-bundles",
+			breaks: "an MGET in a bundle reads again if one of its keys has changed",
+			changes: in(glue, "switch results := carrier.txn.resultsOfMember(c, p); {",
+				"if r.options.Self != nil {\ncarrier.txn.reads.changedShards = nil\n}\nswitch results := carrier.txn.resultsOfMember(c, p); {"),
+			killers: killers,
 		},
 	}
 }

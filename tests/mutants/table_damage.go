@@ -4,12 +4,6 @@ package main
 func damageMutants() []*mutant {
 	return []*mutant{
 		{
-			name:    "damage-found-again",
-			breaks:  "the scrubber skips the parts of a file that a repair has cut out",
-			changes: in("raft/statestore/internal/pebblefiles/check.go", "if t.Virtual {", "if false {"),
-			killers: by("./raft/statestore", "TestScrubFindsColdDamageOnce"),
-		},
-		{
 			name:    "damage-forgotten-by-iterator",
 			breaks:  "an iterator reports an error whenever it fails to move to another key",
 			changes: in("raft/statestore/iter.go", "i.err = i.raw.Error()", "i.err = nil"),
@@ -26,12 +20,6 @@ func damageMutants() []*mutant {
 			breaks:  "a replica that is marked as damaged is still marked after a restart",
 			changes: in("raft/statestore/pebble_damage.go", "c.marks.load(names, markName)", ""),
 			killers: by("./raft/statestore", "TestADamageMarkIsClearedWhenTheDamageIsGone"),
-		},
-		{
-			name:    "damage-tolerated-below-level-five",
-			breaks:  "below feature level 5, damage stops the store",
-			changes: in("raft/statestore/pebble_damage.go", ">= protocol.Level5", ">= protocol.Level4"),
-			killers: by("./raft/statestore", "TestDamageThatStopsTheStore"),
 		},
 		{
 			name:    "damage-repaired-by-older-state",
@@ -160,12 +148,6 @@ func damageMutants() []*mutant {
 			killers: by("./cmd/flotilla", "TestAnEtcdWatchEndsAtALostPage"),
 		},
 		{
-			name:    "loss-postponed-forever",
-			breaks:  "a read is postponed only a few times",
-			changes: in("shardkv/internal/leader/reads.go", "r.postponements++", ""),
-			killers: by("./shardkv/internal/leader", "TestAReadIsNotPostponedForever"),
-		},
-		{
 			name:    "loss-backup-silent",
 			breaks:  "a backup says that it cannot read a group",
 			changes: in("internal/backup/cluster.go", "damagedCount++", ""),
@@ -176,18 +158,6 @@ func damageMutants() []*mutant {
 			breaks:  "deleting a value with an unreadable page does not halt its group",
 			changes: in("shardkv/damage.go", "if u.hasUnreadablePage(shard, shardState.incarnation, key) {", "if false {"),
 			killers: by("./cmd/flotilla", "TestAValueWithAnUnreadablePageIsNotDeleted"),
-		},
-		{
-			name:    "loss-filter-scan-halts",
-			breaks:  "the scan for keys with pages does not halt a damaged replica",
-			changes: in("shardkv/internal/machine/paged_keys.go", "if x.machine.replica.Damaged() {", "if false {"),
-			killers: by("./shardkv/internal/machine", "TestAnUnreadablePageStopsNoOtherWrite"),
-		},
-		{
-			name:    "loss-digest-scan-spins",
-			breaks:  "a digest scan is not repeated while the shard is unreadable",
-			changes: in("shardkv/internal/machine/export_digest.go", " && !HasUnreadableKeys(m.replica, sh.ID)", ""),
-			killers: by("./shardkv/internal/machine", "TestADigestScanWaitsForTheRepair"),
 		},
 		{
 			name:    "old-state-deleted-without-a-witness",
@@ -206,6 +176,193 @@ func damageMutants() []*mutant {
 			breaks:  "a planned take-over waits while the standby has unreadable keys",
 			changes: in("internal/backup/standby/damage.go", "if lossless {", "if false {"),
 			killers: by("./cmd/flotilla", "TestATakeOverWaitsForAStandbyWithAnUnreadableKey"),
+		},
+	}
+}
+
+// blockMutants returns bugs in the handling of damaged tables.
+func blockMutants() []*mutant {
+	return []*mutant{
+		{
+			name:    "block-hole-read-as-missing-key",
+			breaks:  "reading a key that may have been in a hole (a range lost to damage) returns an error",
+			changes: in("raft/statestore/pebble_read.go", "if holes.Contains(key) {", "if false {"),
+			killers: by("./raft/statestore", "TestANeighbourKeepsWhatIsReadable"),
+		},
+		{
+			name:    "block-hole-skipped-by-scan",
+			breaks:  "a scan does not skip over a hole",
+			changes: in("raft/statestore/pebble_read.go", "g.err = errHole", "g.err = nil"),
+			killers: by("./raft/statestore", "TestANeighbourKeepsWhatIsReadable"),
+		},
+		{
+			name:    "block-hole-forgotten",
+			breaks:  "holes survive a restart",
+			changes: in("raft/statestore/pebble_damagemap.go", "range stored.Holes {", "range stored.Holes[:0] {"),
+			killers: by("./raft/statestore", "TestANeighbourKeepsWhatIsReadable"),
+		},
+		{
+			name:    "block-hole-list-ignored",
+			breaks:  "a damaged list of holes is not mistaken for an empty one",
+			changes: in("raft/statestore/pebble_damagemap.go", "m.holes.With(spanOf(id))", "m.holes.Without(spanOf(id))"),
+			killers: by("./raft/statestore", "TestHolesSurviveTheDamageOfTheirList"),
+		},
+		{
+			name:    "block-excise-unchecked",
+			breaks:  "a range that is cut out of a table (excised) begins and ends in readable blocks",
+			changes: in("raft/statestore/internal/pebblefiles/cuts.go", "if !keepsLeft && !keepsRight {", "if true {"),
+			killers: by("./raft/statestore", "TestASalvageBeyondItsLimitKeepsTheAppliedRecord"),
+		},
+		{
+			name:    "block-excise-ignores-unreadable-edge",
+			breaks:  "a range is not cut out of a table if the block at its edge is unreadable",
+			changes: in("raft/statestore/internal/pebblefiles/events.go", "calledBy(exciseReadsLeft)", "false"),
+			killers: by("./raft/statestore", "TestAnExciseBesideDamageLosesNothing"),
+		},
+		{
+			name:    "block-split-unchecked",
+			breaks:  "bulk data splits a table only between readable blocks",
+			changes: in("raft/statestore/internal/pebblefiles/cuts.go", "storedKeys.SeekLTWithLimit(firstKey, firstKey)", ""),
+			killers: by("./raft/statestore", "TestBulkDataBesideDamage"),
+		},
+		{
+			name:    "block-nothing-salvaged",
+			breaks:  "cutting out damage keeps the records that are readable",
+			changes: in("raft/statestore/pebble_salvage.go", "keys = s.storedKeys(part, tables)", "keys = s.storedKeys(part, nil)"),
+			killers: by("./raft/statestore", "TestANeighbourKeepsWhatIsReadable"),
+		},
+		{
+			name:    "block-files-not-kept",
+			breaks:  "the files of a hole are kept until it is repaired",
+			changes: in("raft/statestore/pebble_salvage.go", "s.damage.keepFiles(tables)", ""),
+			killers: by("./raft/statestore", "TestANeighbourKeepsWhatIsReadable"),
+		},
+		{
+			name:    "block-salvage-overtaken-by-write",
+			breaks:  "nothing is written between saving the readable records of a range and cutting the range out",
+			changes: in("raft/statestore/pebble_replace.go", "\tx.buffers.writes.Lock()\n\tdefer x.buffers.writes.Unlock()\n", ""),
+			killers: by("./raft/statestore", "TestASalvageLosesNoConcurrentCommit"),
+		},
+		{
+			name:    "block-patch-before-applied-index-is-durable",
+			breaks:  "the applied index is durable before a patch (keys from other replicas) is written",
+			changes: in("raft/statestore/pebble_replace.go", "e.flush(), e.life.ClosedErr()", "e.life.ClosedErr()"),
+			killers: by("./raft/statestore", "TestPatchReplacesARange"),
+		},
+		{
+			name:    "block-patch-clears-mark-of-difference",
+			breaks:  "a patch does not clear the mark that a replica differs from the others",
+			changes: in("raft/statestore/pebble_damage.go", "c.differentMarks.has(id) || c.unreadable()", "c.unreadable()"),
+			killers: by("./raft/statestore", "TestPatchKeepsTheMarkOfADifferentReplica"),
+		},
+		{
+			name:    "block-damage-never-cut-out",
+			breaks:  "damage is cut out before it blocks all writes",
+			changes: in("raft/statestore/pebble_reports.go", "return r.cutFile(file)", "return nil"),
+			killers: by("./raft/statestore", "TestUnrepairedDamageDoesNotBlockWrites"),
+		},
+		{
+			name:    "block-old-manifest-opened",
+			breaks:  "a missing table is not accepted if the manifest may be outdated",
+			changes: in("raft/statestore/internal/pebblefiles/open.go", "len(missingFiles) > 0 &&", "false &&"),
+			killers: by("./raft/statestore", "TestOpenRefusesTablesThatDoNotMatchTheManifest"),
+		},
+		{
+			name:    "block-repair-fills-disk",
+			breaks:  "a repair does not use the disk's reserve",
+			changes: in("raft/statestore/pebble_install.go", "files.checksSpace = true", ""),
+			killers: by("./raft/statestore", "TestARepairLeavesTheReserveOfTheDisk"),
+		},
+		{
+			name:    "block-unreadable-applied-record-treated-as-empty",
+			breaks:  "a replica halts if the record with its applied index is unreadable",
+			changes: in("raft/multiraft/lifecycle.go", "cmp.Or(appliedErr, ", "cmp.Or("),
+			killers: by("./raft/multiraft", "TestAReplicaThatKnowsNoMembersDoesNotVote"),
+		},
+		{
+			name:    "block-repair-does-not-restore-membership",
+			breaks:  "a repair restores the membership that a replica has lost",
+			changes: in("raft/snapshot.go", "r.memberships.initFromSnapshot(s)", ""),
+			killers: by("./raft/multiraft", "TestAReplicaThatKnowsNoMembersDoesNotVote"),
+		},
+	}
+}
+
+// fileMutants returns bugs in the checks and repairs of files, and in plans for damaged replicas.
+func fileMutants() []*mutant {
+	const planner = "shardctrler/internal/planner"
+	return []*mutant{
+		{
+			name:    "rescue-drops-unapplied-entries",
+			breaks:  "a damaged part of a log is dropped only if its entries are applied and the state is durable",
+			changes: in("raft/logstore/rescue.go", "start.index > r.applied[item.g.id]", "false"),
+			killers: by("./raft/logstore", "TestScrubDropsOnlyAppliedEntries"),
+		},
+		{
+			name:    "reused-segment-counts-as-damaged",
+			breaks:  "a file that the log has reused during a check raises no alarm",
+			changes: in("raft/logstore/scrub.go", " && w.segment.header == w.header", ""),
+			killers: by("./raft/logstore", "TestScrubIgnoresReusedFiles"),
+		},
+		{
+			name:    "free-segment-cuts-the-log",
+			breaks:  "damage in a segment without needed entries loses nothing",
+			changes: in("raft/logstore/replay.go", "if endedEarly && (err == nil ||", "if false && (err == nil ||"),
+			killers: by("./raft/logstore", "TestDamageInAFreeSegmentDoesNotCutTheLog"),
+		},
+		{
+			name:    "log-skips-damaged-unapplied-entries",
+			breaks:  "a starting node skips damaged entries only if they were applied",
+			changes: in("raft/logstore/gaps.go", "case state.Index < lastMissing:", "case false:"),
+			killers: by("./raft/logstore", "TestOpenSkipsOnlyAppliedEntries"),
+		},
+		{
+			name:    "log-alarm-ignored",
+			breaks:  "a damaged entry that a read has found is repaired at once",
+			changes: in("internal/storage/filecheck/background.go", "!f.Suspect && ", ""),
+			killers: by("./node", "TestALeaderMeetsDamageInItsLog"),
+		},
+		{
+			name:    "damage-treated-as-end-of-manifest",
+			breaks:  "a store with a damaged manifest does not open with an old state",
+			changes: in("raft/statestore/internal/pebblefiles/manifest.go", "damageOffset := endOfChunks(content, 0)", "damageOffset := len(content)"),
+			killers: by("./raft/statestore", "TestOpenRefusesDamageWithinTheManifest"),
+		},
+		{
+			name:    "planner-removes-a-needed-replica",
+			breaks:  "no replica leaves a damaged group unless an undamaged one stays",
+			changes: in(planner+"/plan_replicas.go", "p.risksData(observed, slices.Concat(staying, promoted))", "false"),
+			killers: by("./"+planner, "TestNoReplicaLeavesUnlessAWholeOneStays"),
+		},
+		{
+			name:    "planner-lets-a-damaged-replica-lead",
+			breaks:  "the planner transfers no leadership to a damaged replica",
+			changes: in(planner+"/plan_leaders.go", " && !m.Damaged", ""),
+			killers: by("./"+planner, "TestADamagedReplicaIsGivenNoLeadership"),
+		},
+		{
+			name:    "planner-moves-without-an-undamaged-replica",
+			breaks:  "no shard begins to move from or to a group without an undamaged replica",
+			changes: in(planner+"/plan_moves_level5.go", "p.lacksIntact(r.from) || p.lacksIntact(r.to)", "false"),
+			killers: by("./"+planner, "TestNoMoveWithoutAWholeReplica"),
+		},
+		{
+			name:    "silent-voter-counts-as-undamaged",
+			breaks:  "a new leader does not assume that a silent voter is undamaged",
+			changes: in("raft/multiraft/internal/repair/group.go", " && p.Match > 0 && g.Alive[p.Member.Node]", ""),
+			killers: by(repairRules, "TestAHealthyVoterRemains"),
+		},
+		{
+			name:    "verify-counts-unchecked-replica",
+			breaks:  "a replica that was not checked does not count as verified",
+			changes: in("shardctrler/internal/verifier/schedule.go", "case verdicts(r.result.GetVerdicts()).allEqual():", "case r.result != nil:"),
+			killers: by("./shardctrler/internal/verifier", "TestAMissedReplicaIsNotVerifiedAndHidesNothing"),
+		},
+		{
+			name:    "verify-assumes-repair",
+			breaks:  "damage counts as repaired only after a check has found it gone",
+			changes: in("internal/ops/verify/judge.go", "key.node && v.Kind == flotillav1.ReplicaVerdict_EQUAL", "key.node"),
+			killers: by("./internal/ops/verify", "TestOnlyALaterCheckProvesARepair"),
 		},
 	}
 }

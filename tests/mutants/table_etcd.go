@@ -5,12 +5,6 @@ func etcdMutants() []*mutant {
 	const store = "./internal/etcd/store"
 	return []*mutant{
 		{
-			name:    "etcd-old-read-follows-all-links",
-			breaks:  "a read of an old revision skips most later changes",
-			changes: in("internal/etcd/store/range.go", "e.earliestAfter(c.key, revision, c.position)", "c.position"),
-			killers: by(store, "TestOldRevisionsSkipLaterChanges"),
-		},
-		{
 			name:    "etcd-deletion-ignores-new-keys",
 			breaks:  "a virtual etcd that has just received a key is not deleted as empty",
 			changes: in("internal/etcd/store/manage.go", "info.HasData() && !q.AcceptLoss", "false"),
@@ -21,12 +15,6 @@ func etcdMutants() []*mutant {
 			breaks:  "a watcher that has seen revisions that an import has undone is told to read its keys again",
 			changes: in("internal/etcd/etcdport/watch.go", "return q.StartRevision > 0 &&", "return false &&"),
 			killers: by("./node", "TestEtcdParity"),
-		},
-		{
-			name:    "etcd-writes-share-no-frame",
-			breaks:  "writes to a virtual etcd may share a frame",
-			changes: in("internal/etcd/virtual/virtual.go", "Quick: store.IsQuick(args)", "Quick: false"),
-			killers: by("./internal/etcd/virtual", "TestWritesFitFramesButRangesDoNot"),
 		},
 		{
 			name:    "etcd-old-range-lacks-deleted-keys",
@@ -47,18 +35,6 @@ func etcdMutants() []*mutant {
 			killers: by(store, "TestAsInAModel"),
 		},
 		{
-			name:    "etcd-sweep-keeps-deletions",
-			breaks:  "a compaction frees all data that the remaining revisions do not need",
-			changes: in("internal/etcd/store/compact.go", "\t\t\te.forget(c.key, c.position)\n", ""),
-			killers: by(store, "TestAsInAModel"),
-		},
-		{
-			name:    "etcd-sweep-does-not-wait-for-watchers",
-			breaks:  "a watcher that is slightly behind a compaction gets its events",
-			changes: in("internal/etcd/store/compact.go", "e.now + sweepAfterMs", "e.now"),
-			killers: by(store, "TestLiveEventsAreWholeOrRefused"),
-		},
-		{
 			name:    "etcd-half-swept-revision-is-reported",
 			breaks:  "a watcher gets all events of a revision or none",
 			changes: in("internal/etcd/store/events.go", " || (from.revision == e.swept.revision && from.number < e.swept.number)", ""),
@@ -77,64 +53,16 @@ func etcdMutants() []*mutant {
 			killers: by(store, "TestErrors"),
 		},
 		{
-			name:    "etcd-member-lacks-its-port",
-			breaks:  "a client can dial the addresses in the list of members",
-			changes: in("internal/etcd/etcdport/cluster.go", "addMissingPort(endpoint, nodeAddrs, defaultPort)", "endpoint+defaultPort[:0]"),
-			killers: by("./node", "TestEtcdMembersForAnAuthorityWithoutAPort"),
-		},
-		{
-			name:    "etcd-with-room-cancels-watchers",
-			breaks:  "a compaction spares readers and watchers for a few seconds, unless the etcd is short of space",
-			changes: in("internal/etcd/store/retention.go", "< tightRequests*e.MaxRequestBytes", "< e.MaxBytes"),
-			killers: by(store, "TestAnEtcdWithRoomLeftKeepsItsDelays"),
-		},
-		{
 			name:    "etcd-status-names-hidden-etcds",
 			breaks:  "a user sees only the names of virtual etcds that it may read",
 			changes: in("node/internal/guard/etcds.go", "!mayReadEtcd(u, e.Name)", "false"),
 			killers: by("./node/internal/guard", "TestNamesOfKeysAreWithheld"),
 		},
 		{
-			name:    "etcd-writes-outrun-sweeps",
-			breaks:  "no writer fills an etcd that compacts itself",
-			changes: in("internal/etcd/store/op.go", "e.sweepAfterWrite(changeCount, addedBytes)", "_, _ = changeCount, addedBytes"),
-			killers: by(store, "TestNoWriterFillsAnEtcdThatCompactsItself"),
-		},
-		{
-			name:    "etcd-full-etcd-sweeps-at-leisure",
-			breaks:  "a full virtual etcd takes writes soon after a compaction",
-			changes: in("internal/etcd/store/compact.go", "e.now - backdateMs", "e.now + 1"),
-			killers: by(store, "TestSweepsPauseUnlessTheEtcdIsShortOfSpace"),
-		},
-		{
-			name:    "etcd-sweep-ignores-its-pages",
-			breaks:  "one sweep of compacted revisions changes only a few pages, because writes wait for it",
-			changes: in("internal/etcd/store/compact.go", "pagesBefore >= sweptPagesMax", "pagesBefore < 0"),
-			killers: by(store, "TestASweepOfScatteredChangesUsesFewPages"),
-		},
-		{
-			name:    "etcd-sweep-ignores-old-values",
-			breaks:  "one sweep of compacted revisions removes only a few bytes, because writes wait for it",
-			changes: in("internal/etcd/store/compact.go", "size-e.tables.Bytes() > bytesMax", "size < 0"),
-			killers: by(store, "TestSweepsAreSmall"),
-		},
-		{
 			name:    "etcd-pages-of-several-revisions",
 			breaks:  "all pages of a range show one revision",
 			changes: in("internal/etcd/virtual/virtual.go", "next.Revision = page.Header.GetRevision()", "next.Revision = 0"),
 			killers: by("./node", "TestEtcdPort"),
-		},
-		{
-			name:    "etcd-canceled-caller-keeps-its-turn",
-			breaks:  "a caller that gives up just as it is admitted returns its turn",
-			changes: in("internal/etcd/virtual/turns.go", "sc.end(t, false)", "_ = t"),
-			killers: by("./internal/etcd/virtual", "TestTurnsWithCallersThatLeave"),
-		},
-		{
-			name:    "etcd-busy-tenant-starves-others",
-			breaks:  "a busy virtual etcd starves no other",
-			changes: in("internal/etcd/virtual/turns.go", "\t\t\tq.waitingEtcds = append(q.waitingEtcds, s)", "\t\t\tq.waitingEtcds = slices.Insert(q.waitingEtcds, 0, s)"),
-			killers: by("./internal/etcd/virtual", "TestABusyEtcdStarvesNoOther"),
 		},
 		{
 			name:    "etcd-keep-alives-wait",
@@ -186,22 +114,9 @@ func etcdMutants() []*mutant {
 			killers: by(store, "TestAFullEtcdTakesWritesAgain"),
 		},
 		{
-			name:    "etcd-members-name-one-node",
-			breaks:  "the list of members has the addresses of several nodes",
-			changes: in("internal/etcd/etcdport/cluster.go", "\t\taddrs = addressesFor(addrs, member.Name, liveAddrs, formerAddrs)\n", ""),
-			killers: append(by("./internal/etcd/etcdport", "TestAClientThatNamesAFailedNodeGetsTheOtherAddresses"),
-				by("./node", "TestEtcdClientsOfSeveralNodes")...),
-		},
-		{
 			name:    "etcd-stop-fails-calls",
 			breaks:  "a stopping node completes the calls in progress",
 			changes: in("internal/etcd/etcdport/server.go", "\ts.drain(ctx)\n", "\ts.beginStopping()\n"),
-			killers: by("./node", "TestEtcdClientsOfSeveralNodes"),
-		},
-		{
-			name:    "etcd-keep-alives-one-by-one",
-			breaks:  "the waiting keep-alives of a stream share a write",
-			changes: in("internal/etcd/etcdport/lease.go", "store.RenewalsMax) {", "1) {"),
 			killers: by("./node", "TestEtcdClientsOfSeveralNodes"),
 		},
 		{
@@ -209,12 +124,6 @@ func etcdMutants() []*mutant {
 			breaks:  "leases are kept while disks are full",
 			changes: in("internal/etcd/store/op.go", `define("keepalive", quick|runsWhenFull,`, `define("keepalive", quick,`),
 			killers: by("./node", "TestEtcdForItsClients"),
-		},
-		{
-			name:    "etcd-each-watcher-reads-the-history",
-			breaks:  "watchers that resume read the history together",
-			changes: in("internal/etcd/etcdport/history.go", "if l.isLive == startLookup.isLive && l.from >= startLookup.from {", "if l == startLookup {"),
-			killers: by("./internal/etcd/etcdport", "TestWatchersResumeTogether"),
 		},
 		{
 			name:    "etcd-header-is-ahead-of-events",

@@ -6,7 +6,7 @@ package main
 func frameMutants() []*mutant {
 	const (
 		routing, server = "./internal/routing", "./shardkv"
-		frames, parts   = "internal/routing/frames.go", "internal/routing/frameparts.go"
+		parts           = "internal/routing/frameparts.go"
 		machine         = "shardkv/internal/machine/"
 		keepsPlace      = "TestACallThatHasEndedKeepsItsPlaceInTheFrame"
 	)
@@ -16,25 +16,6 @@ func frameMutants() []*mutant {
 	lostUpdates := seeds("TestRaces", "200")
 	lostUpdates[0].wantOutput = "violation: Lost Updates"
 	return []*mutant{
-		{
-			name:    "local-read-confirms-the-leader",
-			breaks:  "a response that may have come from a follower says nothing about the leader",
-			changes: in("internal/routing/router.go", " && !attempt.selfLeads", ""),
-			killers: by(routing, "TestALocalReadDoesNotConfirmTheLeader"),
-		},
-		{
-			name:    "frames-need-lookup-at-each-replica",
-			breaks:  "an HSET in a frame needs no lookup if there is no conflict",
-			changes: in(machine+"frame_programs.go", "c.Parts[i:i+1], c.Basis)", "c.Parts[i:i+1], Basis{})"),
-			killers: by("./shardkv/internal/machine", "TestUndisturbedFramesReadNothing"),
-		},
-		{
-			name:   "reads-at-followers-do-not-count",
-			breaks: "from level 5 on, reads count for the planner whether the node that serves them leads or follows",
-			changes: in("shardctrler/loads.go",
-				"if !followersReport {", "if true {"),
-			killers: by("./shardctrler", "TestReadsAtFollowersCount"),
-		},
 		{
 			name:   "reused-call-keeps-its-options",
 			breaks: "a put that reuses the memory of an earlier put does not inherit its condition",
@@ -60,12 +41,6 @@ func frameMutants() []*mutant {
 			name:    "frame-command-overtakes-a-refused-one",
 			breaks:  "the commands of a connection on one shard take effect in order",
 			changes: in("internal/protocol/frame/command.go", "return !slices.Contains(o.refusedShards, h.Shard)", "return true"),
-			killers: by(server, "TestAFrameWaitsForNoLock"),
-		},
-		{
-			name:    "frame-refusal-delays-other-callers",
-			breaks:  "a refused command delays no command of another caller",
-			changes: in("internal/protocol/frame/command.go", "buf[start] &^= followsFlag", "buf[start] |= followsFlag"),
 			killers: by(server, "TestAFrameWaitsForNoLock"),
 		},
 		{
@@ -142,18 +117,6 @@ func frameMutants() []*mutant {
 			killers: by(server, "TestScriptsInAFrameAreConfined"),
 		},
 		{
-			name:    "frame-waits-for-a-slow-script",
-			breaks:  "a slow command delays no frame",
-			changes: in("shardkv/internal/leader/frames.go", "if g.programs.lengthyBatches == 0 && ", "if "),
-			killers: by(server, "TestAFrameWaitsOnlyForQuickPrograms"),
-		},
-		{
-			name:    "frame-ignores-a-fence",
-			breaks:  "plain writes cannot make a program fail forever",
-			changes: in("shardkv/internal/leader/commit.go", "\t\tg.skipWrites(r)\n", ""),
-			killers: by("./shardkv/internal/leader", "TestWritesWaitForAFence"),
-		},
-		{
 			name:    "frame-ignores-rights",
 			breaks:  "a request accesses only the keys that its user has rights to",
 			changes: in("shardkv/internal/requests/frame.go", " || !permits(u, c) {", " {"),
@@ -182,12 +145,6 @@ func frameMutants() []*mutant {
 			breaks:  "a write is not sent again after its caller has given up",
 			changes: in(parts, "f.state != stateFilling {", "f.state != stateFilling && !inDoubt {"),
 			killers: by(routing, keepsPlace),
-		},
-		{
-			name:    "frame-queues-behind-a-slow-script",
-			breaks:  "a slow command delays no other command of its frame",
-			changes: in("shardkv/internal/leader/batch.go", "lengthyMayWait = p.isTooSlowForFrames()", "lengthyMayWait = false"),
-			killers: by(server, "TestAFrameQueuesBehindNoSlowProgram"),
 		},
 		{
 			name:    "frame-returns-outcome-of-another-command",
@@ -231,17 +188,122 @@ func frameMutants() []*mutant {
 			changes: in("internal/routing/lane.go", "slices.Delete(q.running, i, i+1)", "q.running[:0]"),
 			killers: by(routing, "TestACallOfAChainEndsAtItsOwnDeadline"),
 		},
+	}
+}
+
+// spreadMutants returns bugs in spread requests. Such a request has the commands of one pipeline for several shards
+// of a group.
+func spreadMutants() []*mutant {
+	const routing, server = "./internal/routing", "./shardkv"
+	return []*mutant{
 		{
-			name:    "refused-command-resent-in-a-frame",
-			breaks:  "a Redis command that was refused in a frame is resent on its own",
-			changes: in(frames, "c.Lane != nil && c.Lane.Serial\n", "false\n"),
-			killers: by(routing, "TestASerialLaneSendsOperationsWithoutAFrame"),
+			name:    "spread-refusal-not-recorded",
+			breaks:  "once a spread request is refused, none of its attempts takes effect",
+			changes: in("shardkv/internal/leader/commit.go", "if number.Seq == 0 {", "if true {"),
+			killers: by(server, "TestASpreadRequestWaitsForNoLock"),
 		},
 		{
-			name:    "frame-sent-below-its-feature-level",
-			breaks:  "nodes of release 0.3.0 get no frames",
-			changes: in("internal/routing/belowlevel4.go", "Level >= protocol.Level4", "Level >= protocol.Level3"),
-			killers: by(routing, "TestFewCallsNeedNoFrame"),
+			name:    "spread-read-ignores-locks",
+			breaks:  "a read returns no value that a decided transaction has replaced",
+			changes: in("shardkv/internal/reads/ops.go", "if o.Kind != unhindered {", "if o.Kind != unhindered && (o.Kind != Locked || r.layout != spreadOut) {"),
+			killers: by(server, "TestASpreadRequestWaitsForNoLock"),
+		},
+		{
+			name:    "spread-read-of-a-shard-that-is-gone",
+			breaks:  "at most one group serves a shard",
+			changes: in("shardkv/internal/reads/ops.go", "if o.Kind != unhindered {", "if o.Kind != unhindered && (o.Kind != notServed || r.layout != spreadOut) {"),
+			killers: by(server, "TestASpreadRequestWithAShardOfAnotherGroup"),
+		},
+		{
+			name:    "spread-results-in-the-order-of-shards",
+			breaks:  "each operation gets its own result",
+			changes: in("shardkv/answers.go", "\t\tc.spread.RestoreOrder(r)\n", ""),
+			killers: by(server, "TestASpreadRequestIsOneCommand"),
+		},
+		{
+			name:    "any-refusal-counts-as-recorded",
+			breaks:  `an answer says "no effect" only if no attempt had one`,
+			changes: in("internal/routing/router.go", "flotillav1.Code_INVALID && p.GetReplayed():", "flotillav1.Code_INVALID:"),
+			killers: by(routing, "TestARefusedSpreadRequestHasNoEffect"),
+		},
+		{
+			name:    "unframed-chain-keeps-ended-calls",
+			breaks:  `a write that got the answer "no effect" has none`,
+			changes: in("internal/routing/belowlevel4.go", "if c.mustRepack() {", "if false {"),
+			killers: by(routing, "TestAnUnframedChainWithoutEffectLosesItsEndedCalls"),
+		},
+		{
+			name:    "unframed-chain-keeps-calls-that-end-while-it-connects",
+			breaks:  `a write that got the answer "no effect" has none`,
+			changes: in("internal/routing/links.go", "case c.hasDroppedParts():", "case false:"),
+			killers: by(routing, "TestAnUnframedChainLosesCallsThatEndWhileItConnects"),
+		},
+		{
+			name:    "unframed-chain-with-unknown-outcome-is-repacked",
+			breaks:  "a write takes effect at most once",
+			changes: in("internal/routing/belowlevel4.go", " && !c.history.mayHaveEffect", ""),
+			killers: by(routing, "TestSimulation"),
+		},
+		{
+			name:    "unframed-chain-merges-conditional-writes",
+			breaks:  "the result of a write says whether its own condition held",
+			changes: in("internal/routing/belowlevel4.go", "ContainsFunc(c.Request.GetOps(), isConditional)", "ContainsFunc(c.Request.GetOps()[:0], isConditional)"),
+			killers: by(routing, "TestOperationsExcludedFromAnUnframedChain"),
+		},
+		{
+			name:    "serial-lane-forgets-unknown-writes",
+			breaks:  "a write with an unknown outcome cannot take effect after a later call",
+			changes: in("internal/routing/lane.go", "c.unqueued && !isOutcomeUnknown {", "c.unqueued {"),
+			killers: by(routing, "TestASerialLaneClosesAllNumbersThatWereGivenUp"),
+		},
+		{
+			name:    "serial-lane-overtakes-unknown-writes",
+			breaks:  "a write with an unknown outcome cannot take effect after a later call",
+			changes: in("internal/routing/lane.go", "l.Serial && !slices.ContainsFunc(c.laneShards, l.hasQueue) {", "l.Serial {"),
+			killers: by(routing, "TestASerialLaneClosesAllNumbersThatWereGivenUp"),
+		},
+		{
+			name:    "commands-keep-order-only-in-their-home-shard",
+			breaks:  "a command with an unknown outcome cannot take effect after a later one on any of its keys",
+			changes: in("internal/routing/router.go", "if c.Lane != nil && hasRedisCommands(c.Request) {", "if false {"),
+			killers: by(routing, "TestAnUnknownRequestIsClosedInAllItsShards"),
+		},
+		{
+			name:    "spread-request-overtakes",
+			breaks:  "commands on the same key take effect in order",
+			changes: in("internal/redis/resp/internal/pipeline/request.go", "return r.blockers > 0 && part.FrameGroup != 0", "return part.FrameGroup != 0"),
+			killers: by("./internal/redis/resp/internal/pipeline", "TestOrder"),
+		},
+	}
+}
+
+// failoverMutants returns bugs in how clients retry a write that may have had an effect.
+func failoverMutants() []*mutant {
+	const routing, failover = "./internal/routing", "internal/routing/failover.go"
+	return []*mutant{
+		{
+			name:    "failover-takes-a-new-number",
+			breaks:  "a write that leaves a silent node takes effect once",
+			changes: in(failover, "\tc.history.redirects = 0\n", "\tc.history.redirects = 0\n\tc.numbered = c.numbered && c.party != nil\n"),
+			killers: by(routing, "TestAWriteLeavesASilentLeaderAfterTheElection"),
+		},
+		{
+			name:    "failover-forgets-the-first-attempt",
+			breaks:  "a write that has left a silent node may have had an effect there",
+			changes: in(failover, "cause := CauseSilent", "cause := CauseUnsent"),
+			killers: by(routing, "TestAWriteLeavesASilentLeaderAfterTheElection"),
+		},
+		{
+			name:    "failover-overtakes-messages",
+			breaks:  "a command that may publish stays until a former leader would check that its caller waits",
+			changes: in(failover, "case mayPublish(c.Request):", "case false:"),
+			killers: by(routing, "TestACommandThatMayPublishLeavesOnlyALostNode"),
+		},
+		{
+			name:    "crowd-kv-possibly-applied-write-is-renumbered",
+			breaks:  "a write that may have had an effect gets no new sequence number",
+			changes: in("internal/routing/replylimit.go", "if c.history.mayHaveEffect {", "if false {"),
+			killers: by("./internal/routing", "TestAWriteAsksForRoomOnlyIfItHadNoEffect"),
 		},
 	}
 }

@@ -317,36 +317,6 @@ func guardMutants() []*mutant {
 			killers: by(guard, "TestARequestEndsWithItsRights"),
 		},
 		{
-			name:    "guard-records-nodes-as-clients",
-			breaks:  "nodes are not in the list of recent clients",
-			changes: in("node/internal/guard/guard.go", "\tcase !id.isNode:\n", "\tcase true:\n"),
-			killers: by(guard, "TestVerdictsOnClients"),
-		},
-		{
-			name:    "guard-records-joining-node-as-client",
-			breaks:  "a node that joins is not in the list of recent clients",
-			changes: in("node/internal/guard/guard.go", "(id.isNode || id.mayJoin):", "id.isNode:"),
-			killers: by(guard, "TestVerdictsOnClients"),
-		},
-		{
-			name:    "guard-client-record-ignores-rules",
-			breaks:  "the list of recent clients shows which of them lack a rule",
-			changes: in("node/internal/guard/clients.go", `"one of its calls"); r != nil {`, `"one of its calls"); false {`),
-			killers: by(guard, "TestVerdictsOnClients"),
-		},
-		{
-			name:    "guard-client-record-accepts-certificate-named-default",
-			breaks:  "the list of recent clients shows that a certificate named default will be refused",
-			changes: in("node/internal/guard/clients.go", "t.UserOfCommonName(string(c.Name))", "t.User(string(c.Name))"),
-			killers: by(guard, "TestVerdictsOnClients"),
-		},
-		{
-			name:    "guard-client-record-is-unbounded",
-			breaks:  "the list of recent clients is bounded",
-			changes: in("node/internal/guard/clients.go", "if !known && len(l.byKey) >= clientsMax {", "if !known && false {"),
-			killers: by(guard, "TestTheRecordOfClientsIsBounded"),
-		},
-		{
 			name:    "guard-trusts-unauthenticated-gossip",
 			breaks:  "an address from unauthenticated gossip does not identify a node",
 			changes: in("node/access.go", "if len(n.options.GossipKey) == 0 {", "if false {"),
@@ -411,6 +381,31 @@ func guardMutants() []*mutant {
 			breaks:  "without TLS, the gRPC port demands the password of default",
 			changes: in("node/internal/guard/caller.go", "c.certificate == nil && c.guard.options.RedisPasswords.Protect(u):", "false:"),
 			killers: by(node, "TestEveryRPCWithoutTLS"),
+		},
+	}
+}
+
+// revocationMutants returns bugs that let a revoked certificate in, or a client go without TLS.
+func revocationMutants() []*mutant {
+	const tlsfiles = "internal/network/tlsfiles"
+	return []*mutant{
+		{
+			name:    "tls-admits-revoked-certificate",
+			breaks:  "a handshake refuses a revoked certificate",
+			changes: in(tlsfiles+"/peers.go", "l.revoked.check(chains)", "l.revoked.check(nil)"),
+			killers: by("./"+tlsfiles, "TestRevokedCertificatesAreRefusedAndDisconnected"),
+		},
+		{
+			name:    "tls-keeps-revoked-connections",
+			breaks:  "a new revocation list closes open connections",
+			changes: in(tlsfiles+"/files.go", "return !previous.equal(s)", "return false"),
+			killers: by("./"+tlsfiles, "TestRevokedCertificatesAreRefusedAndDisconnected"),
+		},
+		{
+			name:    "client-ignores-credentials-of-dialer",
+			breaks:  "Options.Credentials applies to a GRPCDialer",
+			changes: in("client/grpc.go", "dialer.Credentials = c", "dialer.Credentials = nil"),
+			killers: by("./client", "TestCredentialsApplyToAGRPCDialer"),
 		},
 	}
 }

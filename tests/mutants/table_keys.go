@@ -101,12 +101,6 @@ func keyMutants() []*mutant {
 			killers: by(shardkv, "TestANearbyRead"),
 		},
 		{
-			name:    "local-read-does-not-fall-back-to-leader",
-			breaks:  "if the local replica does not answer a read, it goes to the leader at once",
-			changes: in("internal/routing/localreads.go", "\tif !a.local {", "\tif true {"),
-			killers: by(routing, "TestAFailedLocalReadGoesToTheLeader"),
-		},
-		{
 			name:    "nearby-read-without-a-read-index",
 			breaks:  "a follower answers a read only after it has applied the leader's commit index",
 			changes: in("shardkv/read.go", "if r.hasAskedIndex {", "if r.hasAskedIndex || c.nearby {"),
@@ -117,18 +111,6 @@ func keyMutants() []*mutant {
 			breaks:  "a transaction that needs a response from each leader does not ask a follower",
 			changes: in("internal/routing/multiread.go", "t.method != methodCommit && !t.reads.checking", "!t.reads.checking"),
 			killers: by(routing, "TestATransactionAsksLeadersWhetherTheyAnswer"),
-		},
-		{
-			name:    "reads-wait-for-a-silent-node",
-			breaks:  "no read waits for an unresponsive node in the client's zone",
-			changes: in("internal/routing/localreads.go", " && !l.localReadTimedOut", ""),
-			killers: by(routing, "TestNoReadWaitsForASilentNodeInTheZone"),
-		},
-		{
-			name:    "all-reads-retry-a-failed-replica",
-			breaks:  "a replica that has failed gets only one trial read at a time until it responds",
-			changes: in("internal/protocol/localread/localread.go", "\t\tr.pausedUntil = now.Add(Timeout)\n", ""),
-			killers: by(routing, "TestAReplicaThatHasFailedGetsOneTrial"),
 		},
 		{
 			name:    "an-earlier-read-settles-a-write",
@@ -161,52 +143,16 @@ func keyMutants() []*mutant {
 			killers: by(machine, "TestTheLowestNumberFindsRoom"),
 		},
 		{
-			name:    "large-responses-not-acknowledged-at-once",
-			breaks:  "a client acknowledges large responses at once",
-			changes: in("internal/routing/acknowledge.go", "if window.unackedBytes < unackedBytesMax ||", "if true ||"),
-			killers: by(routing, "TestLargeAnswersAreAcknowledged"),
-		},
-		{
 			name:    "unknown-outcome-reported-as-failure",
 			breaks:  "if a write was sent and not answered, the error says that it may have happened",
 			changes: in("internal/routing/rules.go", "return rule{next: actionOtherMember, mayHaveEffect: true}\n\tcase CauseUnsent, CauseForeign:", "return rule{next: actionOtherMember}\n\tcase CauseUnsent, CauseForeign:"),
 			killers: by(routing, "TestWhetherAWriteMayHaveHappened"),
 		},
 		{
-			name:    "sent-to-removed-group-forever",
-			breaks:  "a client that was sent to a removed group returns to the owner in the map",
-			changes: in("internal/routing/routes.go", "\tdelete(r.hints, shard)\n", ""),
-			killers: by(routing, "TestMovedToADeletedGroup"),
-		},
-		{
-			name:    "sent-to-unresponsive-group-forever",
-			breaks:  "a client that was sent to an unresponsive group returns to the owner in the map",
-			changes: in("internal/routing/retry.go", "if rule.next == actionOtherMember && r.routes.owner(c.shard) == c.attempt.group {", "if false {"),
-			killers: by(routing, "TestMovedToAGroupThatDoesNotAnswer"),
-		},
-		{
-			name:    "last-responses-of-moving-shard-do-not-redirect",
-			breaks:  "a response from a shard that is moving away also tells the client the new group",
-			changes: in("internal/routing/router.go", "newOwner != 0 && r.routes.recordMove(", "newOwner != 0 && newOwner == attempt.group && r.routes.recordMove("),
-			killers: by(routing, "TestAResponseNamesTheShardsNextGroup"),
-		},
-		{
 			name:    "renumbered-after-a-possible-effect",
 			breaks:  "a write that may have had an effect is never repeated with another sequence number",
 			changes: in("internal/routing/retry.go", "!c.numbered || c.history.mayHaveEffect || c.history.renewals > renewalsMax", "!c.numbered || c.history.renewals > renewalsMax"),
 			killers: by(routing, "TestAnExpiredSessionEndsAWriteThatMayHaveHappened"),
-		},
-		{
-			name:    "told-group-time-ignored-by-next-session",
-			breaks:  "after a refusal, the next session uses the group's time as its creation time",
-			changes: in("internal/routing/births.go", "series.clock = groupClock{ms: groupMS, reportedAt: now}", "series.clock = groupClock{}"),
-			killers: by(routing, "TestAClientWithAWrongClockWrites"),
-		},
-		{
-			name:    "one-session-for-groups-with-different-times",
-			breaks:  "writes that alternate between groups with different times do not replace the session each time",
-			changes: in("internal/routing/births.go", "case series == &s.common && refusedSession.accepted:", "case false:"),
-			killers: by(routing, "TestGroupsWithDifferentTimes"),
 		},
 		{
 			name:    "event-before-commit",
@@ -255,6 +201,109 @@ func keyMutants() []*mutant {
 			breaks:  "a node can end a transaction even if calls that wait for its locks have used up the limit of the node's client",
 			changes: in("client/submit.go", "if endsTxn ||", "if false && endsTxn ||"),
 			killers: by(client, "TestEndsOfTransactionsPassAFullGate"),
+		},
+	}
+}
+
+// readRuleMutants returns bugs in the rules for locks and expiry that all reads share.
+func readRuleMutants() []*mutant {
+	return []*mutant{
+		{
+			name:    "rule-program-ignores-the-time-of-a-lock",
+			breaks:  "a read that passes a lock has the lock's time",
+			changes: in("shardkv/internal/reads/program.go", "now = keys.passedLock.Time", ""),
+			killers: by("./shardkv", "TestAProgramThatPassesALockHasItsTime"),
+		},
+		{
+			name:    "rule-only-the-first-lock-counts",
+			breaks:  "a stale read waits for each lock that is too old",
+			changes: in("shardkv/internal/reads/source.go", "return obstacle.Kind == unhindered", "return false"),
+			killers: by("./shardkv", "TestAStaleReadChecksEachLock"),
+		},
+		{
+			name:    "rule-stale-script-passes-locks-in-several-shards",
+			breaks:  "a script sees all of a transaction or nothing",
+			changes: in("shardkv/internal/reads/program.go", "len(s.foundLocks) > 0", "keys.passedLock != nil"),
+			killers: by("./shardkv", "TestAStaleScriptSeesAllOfATransactionOrNothing"),
+		},
+		{
+			name:    "rule-hash-lapses-with-a-lasting-field",
+			breaks:  "a hash exists as long as any of its fields",
+			changes: in("shardkv/internal/machine/fields.go", "d.uint() != 2*fieldCount", "d.uint() > 2*fieldCount"),
+			killers: by("./shardkv", "TestAHashLapsesOnlyWithAllItsFields"),
+		},
+		{
+			name:    "rule-lapsed-hash-fails-a-watch",
+			breaks:  "a key that was read as absent compares as absent",
+			changes: in("shardkv/internal/batches/program.go", "(version == 0 &&", "(false &&"),
+			killers: by("./shardkv", "TestALapsedHashComparesAsAbsent"),
+		},
+		{
+			name:    "rule-old-entries-hide-a-lapsed-hash",
+			breaks:  "entries below level 7 apply as they did",
+			changes: in("shardkv/internal/machine/scratch.go", "m.state.Level >= protocol.Level7", "true"),
+			killers: by("./shardkv", "TestEntriesHideALapsedHashFromLevel7"),
+		},
+		{
+			name:    "rule-batch-holds-back-locks-forever",
+			breaks:  "a program cannot deadlock with the locks that it holds back",
+			changes: in("shardkv/internal/leader/txn.go", "g.endLateBarriers()", ""),
+			killers: by("./shardkv/internal/leader", "TestAProgramHoldsBackLocksOnlyBriefly"),
+		},
+		{
+			name:    "rule-proposed-program-is-refused",
+			breaks:  "a refused program has no effect",
+			changes: in("shardkv/internal/leader/wait.go", "if w.Owner.barrierEnd.IsZero() {", "if true {"),
+			killers: by("./shardkv/internal/leader", "TestAProgramThatHoldsBackLocksIsNotRefusedAsAWaiter"),
+		},
+		{
+			name:    "rule-watch-misses-the-stored-version",
+			breaks:  "only a write aborts a transaction that watches a key",
+			changes: in("internal/redis/resp/ops.go", "AnyType = true", "AnyType = false"),
+			killers: by("./tests/virtual", "TestWatchingAnExpiredHashAbortsNothing"),
+		},
+	}
+}
+
+// frozenEntryMutants returns changes to what the log entries of a data group do.
+func frozenEntryMutants() []*mutant {
+	const machine = "shardkv/internal/machine"
+	return []*mutant{
+		{
+			name:    "kind-of-entry-without-a-history",
+			breaks:  "a pinned history applies each kind of entry",
+			changes: in(machine+"/command_decode.go", "\tcase commandInsert:\n", "\tcase commandInsert, 46:\n"),
+			killers: by("./"+machine, "TestReleasedBytes"),
+		},
+		{
+			name:    "frame-refuses-one-operation-earlier",
+			breaks:  "every release refuses the same commands of a frame",
+			changes: in(machine+"/frame.go", "n == frameOpsMax", "n == frameOpsMax-1"),
+			killers: by("./"+machine, "TestReleasedBytes"),
+		},
+		{
+			name:    "kind-of-item-without-a-history",
+			breaks:  "a pinned history applies each kind of item of a move",
+			changes: in(machine+"/move_import.go", "\tcase itemSession:\n", "\tcase itemSession, 'X':\n"),
+			killers: by("./"+machine, "TestReleasedBytes"),
+		},
+		{
+			name:    "scan-in-an-entry-returns-more-keys",
+			breaks:  "every release ends the page of a scan in an entry at the same key",
+			changes: in(machine+"/view.go", "keysMax: scanKeysMax,", "keysMax: countKeysMax,"),
+			killers: by("./"+machine, "TestReleasedBytes"),
+		},
+		{
+			name:    "backlog-after-a-loss-ends-earlier",
+			breaks:  "every release applies the entries after a loss of keys in the same way",
+			changes: in(machine+"/loss_backlog.go", "entry <= l.backlogEnd", "entry < l.backlogEnd"),
+			killers: by("./"+machine, "TestReleasedBytes"),
+		},
+		{
+			name:    "limit-of-intents-is-tuned",
+			breaks:  "every release takes the same number of intents",
+			changes: in(machine+"/txn.go", "intentsMax = 16_384", "intentsMax = 32_768"),
+			killers: by("./"+machine, "TestReleasedLimits"),
 		},
 	}
 }

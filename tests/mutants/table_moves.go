@@ -1,6 +1,6 @@
 package main
 
-// moveMutants returns bugs in shard moves and in decisions about placement.
+// moveMutants returns bugs in shard moves and in changes of membership.
 func moveMutants() []*mutant {
 	const (
 		shardkv    = "./shardkv"
@@ -97,18 +97,6 @@ func moveMutants() []*mutant {
 			killers: byRapid(machine, "TestAMoveDoesNotShow"),
 		},
 		{
-			name:    "two-groups-take-replicas-from-the-same-node",
-			breaks:  "groups that give replicas to a new node at the same time take them from different nodes",
-			changes: in("shardctrler/internal/planner/plan_replicas.go", "if p.pending[g.ID] || p.queue != nil {", "if false {"),
-			killers: by(planner, "TestAddingANodeCopiesNothingTwice"),
-		},
-		{
-			name:    "idle-leader-without-followers-counts",
-			breaks:  "an idle leader without reachable followers does not count as a leader",
-			changes: in("shardctrler/multiraft.go", "if s.Asleep && !s.HasQuorum {", "if false {"),
-			killers: by(controller, "TestAnIdleLeaderWithoutAQuorumDoesNotCountAsLeader"),
-		},
-		{
 			name:    "abandoned-snapshot-refuses-others",
 			breaks:  "an incoming snapshot whose sender is gone is replaced by the next leader's",
 			changes: in("raft/transport/snapshot_receive.go", "\tr.cancelReplacedLocked(header)\n", ""),
@@ -163,34 +151,16 @@ func moveMutants() []*mutant {
 			killers: by(shardkv, "TestADamageThatPassesTheChecksumIsNotServed"),
 		},
 		{
-			name:    "handed-off-too-early",
-			breaks:  "a shard is handed off only when the target has nearly caught up",
-			changes: in("shardkv/move_source.go", "if err != nil || !r.GetDone() {\n\t\tp.answer", "if err != nil {\n\t\tp.answer"),
-			killers: by(shardkv, "TestNothingIsHandedOffWhileMuchIsLeft"),
-		},
-		{
 			name:    "touched-keys-not-copied-again-after-a-clear",
 			breaks:  "keys that are written after their range was cleared are copied again",
 			changes: in("shardkv/internal/machine/copy_pages.go", "\t\t\tlastTouch[t.item] = len(touches)\n", "\t\t\tif _, touched := lastTouch[t.item]; !touched {\n\t\t\t\tlastTouch[t.item] = len(touches)\n\t\t\t}\n"),
 			killers: by(machine, "TestARewrittenKeyAppearsOnceInAPage"),
 		},
 		{
-			name:    "first-copy-follows-new-keys",
-			breaks:  "the first copy of a move ends while clients append keys",
-			changes: in("shardkv/internal/machine/copy_pages.go", "return x.Export.scan.record.Writes + 1", "return allVersions"),
-			killers: by(shardkv, "TestTheFirstCopyEndsWhileKeysAreAppended"),
-		},
-		{
 			name:    "first-copy-skips-old-keys",
 			breaks:  "the first copy skips only keys that the catch-up sends",
 			changes: in("shardkv/internal/machine/copy_pages.go", "return x.Export.scan.record.Writes + 1", "return x.Export.scan.record.Writes"),
 			killers: by(machine, "TestTheFirstCopySkipsNewKeys"),
-		},
-		{
-			name:    "writers-not-slowed",
-			breaks:  "a move makes progress at any write rate",
-			changes: in("shardkv/internal/leader/pace.go", "p.interval = min(elapsed*changesPerRequest/time.Duration(max(1, p.copiedChanges)), requestIntervalMax)", "p.interval = 0"),
-			killers: by("./shardkv/internal/leader", "TestWritesGoOnAtThePaceOfTheTarget"),
 		},
 		{
 			name:    "history-begin-off-by-one-after-activate",
@@ -205,40 +175,10 @@ func moveMutants() []*mutant {
 			killers: by(shardkv, "TestALateWatchGetsAllEventsOfAShardThatLeft"),
 		},
 		{
-			name:    "writes-wait-for-activate",
-			breaks:  "waiting writes directly follow Activate in the log",
-			changes: in("shardkv/internal/leader/moves.go", "g.lockTable.SetReleasing(&a.holder, a.isActivating)", "nil"),
-			killers: by(shardkv, "TestWritesFollowActivate"),
-		},
-		{
 			name:    "writes-logged-before-activate",
 			breaks:  "no write to an incoming shard is in the log before its Activate",
 			changes: in("shardkv/internal/leader/moves.go", "isActivating = true\n\t\treturn\n", "isActivating = true\n\t\tstage = ActivateProposed\n"),
 			killers: by(shardkv, "TestWritesFollowActivate"),
-		},
-		{
-			name:    "activate-stays-in-progress-forever",
-			breaks:  "writes are proposed after Activate only while Activate is in progress",
-			changes: in("shardkv/internal/leader/moves.go", "a.isActivating && stage == ActivateProposed", "true"),
-			killers: by(shardkv, "TestWritesFollowActivate"),
-		},
-		{
-			name:    "writes-logged-after-hand-off",
-			breaks:  "writers of a shard that is moving away are redirected without a log entry",
-			changes: in("shardkv/move_source.go", "\t\t\tp.group.leaving.Store(shard, true)\n", ""),
-			killers: by(shardkv, "TestWritesDuringAHandOffAreRedirectedAtOnce"),
-		},
-		{
-			name:    "hand-off-stays-in-progress-forever",
-			breaks:  "writers are redirected in advance only until the handoff is decided",
-			changes: in("shardkv/move_source.go", "func() { p.group.leaving.Delete(shard) }", "func() {}"),
-			killers: by(shardkv, "TestWritesDuringAHandOffAreRedirectedAtOnce"),
-		},
-		{
-			name:    "hand-off-not-timed-after-a-request",
-			breaks:  "a shard that gets writes is handed off right after a client's request for it, so that the response can name the new group",
-			changes: in("shardkv/internal/moves/handoff.go", "\tif h.HasWaiting() {", "\tif false {"),
-			killers: by(shardkv, "TestHandOffFollowsRequests"),
 		},
 		{
 			name:    "half-of-the-last-page-is-lost",
@@ -272,12 +212,6 @@ func moveMutants() []*mutant {
 			killers: byRapid(planner, "TestPlansEndEven"),
 		},
 		{
-			name:    "loads-taken-from-former-owners",
-			breaks:  "the load of a shard is measured at the group that serves it",
-			changes: in("shardctrler/internal/topology/loads.go", "uint64(l.Shard) >= uint64(len(shards)) || shards[l.Shard].Group != group", "uint64(l.Shard) >= uint64(len(shards))"),
-			killers: by(planner, "TestLoadsThatMoveNothing"),
-		},
-		{
 			name:    "membership-observed-uncommitted",
 			breaks:  "a membership is recorded only when it can no longer be undone",
 			changes: in("shardctrler/host.go", "return st.Unsettled || len(st.Membership.Outgoing) > 0", "return len(st.Membership.Outgoing) > 0"),
@@ -294,19 +228,6 @@ func moveMutants() []*mutant {
 			breaks:  "a replica becomes a voter only when it has the log",
 			changes: in("shardctrler/internal/planner/plan_replicas.go", "return !isCaughtUp(m) || m.Damaged || !view.isLive(m.Node) })", "return false })"),
 			killers: by(planner, "TestConfigGroupGrowsLearnersFirst"),
-		},
-		{
-			name:   "silent-learner-given-up",
-			breaks: "the copy to a learner is not abandoned just because the learner's node is silent for a while",
-			changes: in("shardctrler/internal/planner/plan_replicas.go",
-				"view.keepsReplicas(m.Node) && canStall", "false && canStall"),
-			killers: by("./shardctrler/internal/planner", "TestACopyOutlastsASilenceOfItsNode"),
-		},
-		{
-			name:    "leader-moves-during-a-copy",
-			breaks:  "a leader keeps its leadership while a learner catches up, because it retains the log that the learner needs",
-			changes: in("shardctrler/internal/planner/plan_speed.go", ":= m.Learner && !isCaughtUp(m)", ":= false && !isCaughtUp(m)"),
-			killers: by("./shardctrler/internal/planner", "TestAGroupKeepsItsLeaderDuringACopy"),
 		},
 		{
 			name:   "config-group-keeps-five-voters",

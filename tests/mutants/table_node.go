@@ -5,82 +5,16 @@ func nodeMutants() []*mutant {
 	const multiraft, relay = "./raft/multiraft", "./node/internal/relay"
 	return []*mutant{
 		{
-			name:    "a-broken-link-is-not-bypassed",
-			breaks:  "a node that cannot be reached directly is reached through any third node that reaches it",
-			changes: in("node/internal/relay/route.go", "for len(untried) > 0 || pendingAttempts > 0 {", "for pendingAttempts > 0 {"),
-			killers: by(relay, "TestAThirdNodeConnects"),
-		},
-		{
 			name:    "a-relay-trusts-an-address",
 			breaks:  "a lost node does not count as alive because another node has taken its address",
 			changes: in("node/internal/relay/relay.go", "if !r.awaitPing(s.Context(), target.ID) {", "if false {"),
 			killers: by(relay, "TestARelayPingsItsTargetFirst"),
 		},
 		{
-			name:    "a-watch-waits-for-a-dead-node",
-			breaks:  "a watch that one node has opened at another soon tries a third node if the other is lost",
-			changes: in("node/internal/relay/route.go", "if rt.failFast && ", "if false && rt.failFast && "),
-			killers: by(relay, "TestAWatchSoonGivesUpADeadNode"),
-		},
-		{
-			name:    "a-watch-asks-many-third-nodes",
-			breaks:  "a watch tries only a few nodes as relays, so that it does not wait long",
-			changes: in("node/internal/relay/route.go", "min(len(candidates), relaysFailFast)", "min(len(candidates), relaysMax)"),
-			killers: by(relay, "TestAWatchAsksFewThirdNodes"),
-		},
-		{
-			name:    "half-open-connections-are-kept",
-			breaks:  "connections to a node that no longer responds end at once",
-			changes: in("node/internal/relay/direct.go", "if c.node() == node {", "if false {"),
-			killers: by(relay, "TestAThirdNodeConnects"),
-		},
-		{
-			name:    "joining-connection-is-not-watched",
-			breaks:  "the connection over which a node has joined also ends if its link is cut",
-			changes: in("node/internal/relay/route.go", "return rt.trackDirect(0, addr, conn), nil", "return conn, nil"),
-			killers: by("./tests/virtual", "TestRedisOrdersAvoidACutLink"),
-		},
-		{
-			name:    "healing-of-link-breaks-calls",
-			breaks:  "calls that are not retried survive the return to the direct link",
-			changes: in("node/internal/relay/route.go", "resends && directFor >= directTime", "directFor >= directTime"),
-			killers: by(relay, "TestTheDirectWayIsTakenAgain"),
-		},
-		{
-			name:    "relayed-bytes-pile-up",
-			breaks:  "a relayed connection whose receiver does not read buffers a limited number of bytes",
-			changes: in("node/internal/relay/carry.go", "w.free -= n", "w.free -= 0"),
-			killers: by(relay, "TestBytesInFlightAreLimited"),
-		},
-		{
-			name:    "handed-over-to-unreachable-node",
-			breaks:  "a leader does not hand over to a node that it cannot reach",
-			changes: in("raft/multiraft/leadership.go", "if to == 0 || !r.canReach(to) {", "if to == 0 {"),
-			killers: by(multiraft, "TestLeadershipIsNotHandedToAnUnreachableNode"),
-		},
-		{
 			name:    "two-copies-of-a-node-run",
 			breaks:  "nodes that still hear a node refuse a second process with a copy of its data, and say why",
 			changes: in("raft/transport/link.go", "return l.boot != boot && l.up && !l.leaving && l.isFresh(now, suspectAfter)", "return false"),
 			killers: by("./raft/transport", "TestTwins"),
-		},
-		{
-			name:    "a-stuck-worker-looks-alive",
-			breaks:  "a node does not report itself alive while one of its workers is stuck",
-			changes: in("raft/transport/conn.go", "if !isStuck(pc.t.handler) {", "if true {"),
-			killers: by(multiraft, "TestAStuckWorkerOverTheRealTransport"),
-		},
-		{
-			name:    "slow-disks-count-as-dead-nodes",
-			breaks:  "a node with a slow disk does not count as dead, and pauses of all disks do not make leaderships move around",
-			changes: in("raft/multiraft/watchdog.go", "min(2*wd.factor, factorMax)", "1"),
-			killers: by(multiraft, "TestSlowDisksAreNotMistakenForDeadNodes"),
-		},
-		{
-			name:    "requests-wait-for-a-hanging-disk",
-			breaks:  "a node that has given up a group because of its disk sends the waiting clients to the new leader",
-			changes: in("node/host.go", "\t\tn.kv.Redirect(c.Group)\n", ""),
-			killers: by("./node", "TestRequestsDoNotWaitForAHangingDisk"),
 		},
 		{
 			name:    "entry-applied-twice",
@@ -134,12 +68,6 @@ func nodeMutants() []*mutant {
 			killers: by(multiraft, "TestTheLogIsResetBehindTheInstall"),
 		},
 		{
-			name:    "admission-without-a-bound",
-			breaks:  "proposals in progress are limited per group, and more are refused at once",
-			changes: in("raft/multiraft/proposals.go", "groupBytes > h.opts.Limits.GroupBytes && groupBytes > size", "groupBytes < 0"),
-			killers: by(multiraft, "TestADiskThatStandsStill"),
-		},
-		{
 			name:    "undecided-proposal-reported-as-failed",
 			breaks:  "a proposal that may still be committed ends as unknown, not as failed",
 			changes: in("raft/multiraft/ticks.go", "\th.failWaiters(waiters, ErrUnknown)\n\tlateReads = append", "\th.failWaiters(waiters, r.notLeader())\n\tlateReads = append"),
@@ -150,12 +78,6 @@ func nodeMutants() []*mutant {
 			breaks:  "if another entry was committed at a proposal's index, the proposal had no effect, and the response says so",
 			changes: in("raft/multiraft/apply.go", "if w.term != applied.term {", "if false {"),
 			killers: by(multiraft, "TestReplacedProposalsHaveNoEffectAndUndecidedOnesAreUnknown"),
-		},
-		{
-			name:    "lease-not-checked-again",
-			breaks:  "a lease read that had to wait checks the lease again before it answers",
-			changes: in("raft/multiraft/outcomes.go", "if rd.leaseIndex == 0 {", "if true {"),
-			killers: by(multiraft, "TestALeaseReadThatWaitedLooksAtTheLeaseAgain"),
 		},
 		{
 			name:    "stamp-by-the-clock-of-the-leader",
@@ -188,12 +110,6 @@ func nodeMutants() []*mutant {
 			killers: by("./internal/protocol/mapcodec", "TestChangesLeadToTheSameMap"),
 		},
 		{
-			name:    "new-stream-brings-the-whole-map",
-			breaks:  "only a receiver that is far behind gets the whole map",
-			changes: in("shardctrler/mapsource.go", "ChangesSince: new(base.Digest)", "ChangesSince: new(uint64)"),
-			killers: by("./shardctrler", "TestNodesGetChanges"),
-		},
-		{
 			name:    "subscription-does-not-wait-for-publishers",
 			breaks:  "a message reaches a subscription that was confirmed before it",
 			changes: in("internal/redis/pubsub/grants.go", "if g.confirmedVersion >= version ||", "if g.sentVersion >= version || g.confirmedVersion > 0 ||"),
@@ -210,18 +126,6 @@ func nodeMutants() []*mutant {
 			breaks:  "a message reaches a subscription that was confirmed before it",
 			changes: in("internal/redis/resp/pubsub.go", "\tc.server.pubsub.Announce(c.gone)\n", ""),
 			killers: by("./node", "TestAMessageAfterSubscribeArrives"),
-		},
-		{
-			name:    "impatience-of-callers-ends-the-map-stream",
-			breaks:  "a newer map arrives, however often it is requested",
-			changes: in("shardctrler/mapsource.go", "wait, kick = min(wait, remaining), nil", "wait = min(wait, remaining)"),
-			killers: by("./shardctrler", "TestFrequentRefreshesDoNotDelayTheMap"),
-		},
-		{
-			name:    "next-leader-drops-log-of-absent-member",
-			breaks:  "a new leader keeps the log that its predecessor kept for a member that has not contacted it yet",
-			changes: in("raft/replication.go", "next = max(next, r.neededFrom)", "next = 0"),
-			killers: by("./raft/multiraft", "TestTheNextLeaderHasTheLogToo"),
 		},
 		{
 			name:    "stale-read-without-its-bound",
@@ -264,6 +168,172 @@ func nodeMutants() []*mutant {
 			breaks:  "a peer counts as alive only if it also hears us",
 			changes: in("raft/transport/link.go", "now.Sub(l.heardAt) < timeout && now.Sub(l.provenAt) < timeout", "now.Sub(l.heardAt) < timeout"),
 			killers: by("./raft/transport", "TestLinkDeafPeerGoesDown"),
+		},
+	}
+}
+
+// levelMutants returns bugs in how a node prepares for a feature level.
+func levelMutants() []*mutant {
+	return []*mutant{
+		{
+			name:    "prepared-log-forgotten",
+			breaks:  "a node prepares its log for a feature level before it prepares its state",
+			changes: in("node/levels.go", "if err := s.log.Prepare(level); err != nil {", "if err := s.states.Prepare(level); err != nil {"),
+			killers: by("./node", "TestCrashWhilePreparing"),
+		},
+		{
+			name:    "half-prepared-node-does-not-finish-preparing",
+			breaks:  "a node that starts completes a preparation that a crash has interrupted",
+			changes: in("node/levels.go", "prepared := max(s.log.Level(), s.states.Level())", "prepared := min(s.log.Level(), s.states.Level())"),
+			killers: by("./node", "TestCrashWhilePreparing"),
+		},
+		{
+			name:    "older-build-keeps-its-streams",
+			breaks:  "a node that is prepared for a new feature level ends the open streams of older builds",
+			changes: in("raft/transport/server.go", "if e.protocols.Current >= t.opts.Levels.Prepared() {", "if true {"),
+			killers: by("./raft/transport", "TestPreparedNodesLeaveOlderBuilds"),
+		},
+		{
+			name:    "older-build-still-gets-messages",
+			breaks:  "a node that is prepared for a new feature level sends nothing to older builds",
+			changes: in("raft/transport/conn.go", "return prepared != sentLevel && pc.p.highestLevel.Load() < prepared", "return prepared != sentLevel && pc.p.highestLevel.Load() < prepared && false"),
+			killers: by("./raft/transport", "TestPreparedNodesLeaveOlderBuilds"),
+		},
+	}
+}
+
+// upgradeMutants returns bugs in upgrades and in the handling of wrong clocks. The cluster
+// simulation finds them.
+func upgradeMutants() []*mutant {
+	const sim = "./tests/sim"
+	return []*mutant{
+		{
+			name:    "level-raised-without-preparation",
+			breaks:  "every node prepares its files before the cluster gets a feature level; otherwise an old release could open them",
+			changes: in("shardctrler/upgrade.go", "\t\t\tlevels.ask(ctx, steps, levels.targetLevel)\n", ""),
+			killers: []killer{{pkg: sim, test: "TestSeeds", args: []string{"-seeds", "200"}}},
+		},
+		{
+			name:    "clocks-stay-ahead",
+			breaks:  "from feature level 2 on the time of a group steps back once the clocks are right, so that later keys expire on time",
+			changes: in("shardkv/internal/machine/time.go", "&& level >= protocol.Level2", "&& level < protocol.Level2"),
+			killers: by(sim, "TestWritesAfterClocksWereAhead"),
+		},
+	}
+}
+
+// joiningMutants returns bugs that let a node or a client use the wrong cluster, or create a second one.
+func joiningMutants() []*mutant {
+	return []*mutant{
+		{
+			name:    "joins-any-cluster-that-calls",
+			breaks:  "a new node joins only a cluster that its --join addresses lead to",
+			changes: in("gossip/roster.go", "return peer.ClusterID == r.choice.clusterID()", "return true"),
+			killers: by("./tests/virtual", "TestNewNodesAtTheAddressOfAnOldSeed"),
+		},
+		{
+			name:    "joins-any-cluster-without-settings",
+			breaks:  "a new node without --join and --cluster-name joins no cluster that exists already",
+			changes: in("gossip/roster.go", "case !r.hasSeeds && r.isNamesake(peer):", "case !r.hasSeeds:"),
+			killers: by("./tests/virtual", "TestANodeWithoutSettingsAtTheAddressOfAnOldSeed"),
+		},
+		{
+			name:    "joins-the-quicker-of-two-clusters",
+			breaks:  "a new node waits if its --join addresses lead to two clusters",
+			changes: in("gossip/survey.go", "grace := surveyGrace\n", "grace := time.Duration(0)\n"),
+			killers: by("./gossip", "TestSeedsOfTwoClusters"),
+		},
+		{
+			name:    "follows-any-new-node-into-its-cluster",
+			breaks:  "a new node follows only the node that has created a cluster",
+			changes: in("gossip/roster.go", " && entry.Node == 1", ""),
+			killers: by("./gossip", "TestNewNodesFollowOnlyAFounder"),
+		},
+		{
+			name:    "registers-with-another-name",
+			breaks:  "the config group refuses a new node that expects another name",
+			changes: in("shardctrler/service.go", "clustername.Differ(r.ClusterName, s.Policy.ClusterName)", "false"),
+			killers: by("./tests/virtual", "TestClusterNames"),
+		},
+		{
+			name:    "client-ignores-the-cluster-name",
+			breaks:  "a client uses no cluster with another name",
+			changes: in("client/maps.go", "w.current == nil && clustername.Differ(", "false && clustername.Differ("),
+			killers: by("./tests/virtual", "TestAClientWithAClusterName"),
+		},
+		{
+			name:    "joins-a-cluster-of-another-name",
+			breaks:  "a new node joins no cluster with another name",
+			changes: in("gossip/choice.go", "case len(leads) == 1 && clustername.Differ(", "case false && clustername.Differ("),
+			killers: by("./tests/virtual", "TestClusterNames"),
+		},
+		{
+			name:    "removed-node-stays-a-member",
+			breaks:  "only members of gossip that the shard map lists have the rights of a node",
+			changes: in("node/internal/neighbours/neighbours.go", "return !isListed || ", "return (!isListed && false) || "),
+			killers: by("./tests/virtual", "TestEtcdMembersAreNodesOfTheMap"),
+		},
+		{
+			name:    "two-nodes-create-a-cluster",
+			breaks:  "a node that has let another node go first does not create a cluster in the same attempt",
+			changes: in("shardctrler/founding.go", "if c.state == candidacyYielded {", "if false {"),
+			killers: by("./shardctrler", "TestOneFounder"),
+		},
+		{
+			name:    "gossip-listens-on-all-addresses",
+			breaks:  "if gossip is given a host name, it listens only at the address of that name",
+			changes: in("gossip/gossip.go", "c.BindAddr, c.BindPort = listenIP.String(), port", "c.BindAddr, c.BindPort = host, port"),
+			killers: by("./gossip", "TestListensAtTheConfiguredAddress"),
+		},
+	}
+}
+
+// commandMutants returns bugs in the output of commands and of a stand-alone peer.
+func commandMutants() []*mutant {
+	const commands = "./cmd/flotilla"
+	return []*mutant{
+		{
+			name:    "command-delivered-with-wrong-term",
+			breaks:  "a command is delivered with its own term",
+			changes: in("raft/peer/applier.go", ", CommandTerm: int(d.entries[i].Term)", ""),
+			killers: by("./raft/peer", "TestTermOfACommand"),
+		},
+		{
+			name:    "binary-keys-look-equal-in-json",
+			breaks:  "JSON output distinguishes keys that are not valid UTF-8",
+			changes: in("cmd/flotilla/internal/cli/text.go", "if utf8.ValidString(key) {", "if true || utf8.ValidString(key) {"),
+			killers: by(commands, "TestBinaryKeys"),
+		},
+	}
+}
+
+// trafficMutants returns bugs in the compression of messages between zones.
+func trafficMutants() []*mutant {
+	const compression = "node/internal/compression/compression.go"
+	return []*mutant{
+		{
+			name:    "compressed-message-exceeds-its-limit",
+			breaks:  "a message expands to at most 16 MiB",
+			changes: in(compression, "if length > messageBytesMax {", "if length > 2*messageBytesMax {"),
+			killers: by("./node/internal/compression", "TestBadMessagesAreRefusedCheaply"),
+		},
+		{
+			name:    "compressed-block-exceeds-its-limit",
+			breaks:  "the decoder stops at the size of a block",
+			changes: in(compression, ", zstd.WithDecoderMaxMemory(blockBytes)", ""),
+			killers: by("./node/internal/compression", "TestBadMessagesAreRefusedCheaply"),
+		},
+		{
+			name:    "compressed-block-leaves-old-bytes",
+			breaks:  "an expanded message has no bytes of an earlier one",
+			changes: in(compression, "if len(in) != len(out) {", "if len(in) > len(out) {"),
+			killers: by("./node/internal/compression", "TestBadMessagesAreRefusedCheaply"),
+		},
+		{
+			name:    "compressed-request-of-a-client",
+			breaks:  "a client cannot pass admission with a compressed request",
+			changes: in("internal/flow/admit/admitrpc/server.go", "return call.receive(m, decode)", "return call.receiveThenAdmit(m, decode)"),
+			killers: by("./tests/virtual", "TestOnlyNodesMayCompress"),
 		},
 	}
 }

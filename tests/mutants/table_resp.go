@@ -1,6 +1,6 @@
 package main
 
-// respMutants returns bugs in the Redis port that make clients repeat commands or wait.
+// respMutants returns bugs in the Redis port that repeat, drop or reorder commands.
 func respMutants() []*mutant {
 	const resp = "./internal/redis/resp"
 	return []*mutant{
@@ -15,49 +15,6 @@ func respMutants() []*mutant {
 			breaks:  `an answer says "no effect" only if no part of the command had one`,
 			changes: in("internal/redis/resp/keyspace.go", "} else if j.mayHaveRun {", "} else if false {"),
 			killers: by(resp, "TestAFailureInPart"),
-		},
-		{
-			name:    "each-command-waits-for-a-shard-that-is-down",
-			breaks:  "a pipeline completes within about the time limit of one command",
-			changes: in("internal/redis/resp/internal/pipeline/timeouts.go", "waited := t.waited(shards, isCrossShard, receivedAt)", "waited := time.Duration(0)"),
-			killers: by(resp, "TestAPipelineTakesTheTimeOfACommand"),
-		},
-		{
-			name:    "a-long-pipeline-waits-once-for-each-piece",
-			breaks:  "a pipeline completes within about the time limit of one command, even if the server cannot execute all of it at once",
-			changes: in("internal/redis/resp/input.go", "in.timer.Reset(aheadAfter)", "in.timer.Reset(time.Hour)"),
-			killers: by(resp, "TestALongPipelineTakesTheTimeOfACommand"),
-		},
-		{
-			name:    "read-ahead-counts-as-sent-before-the-outage",
-			breaks:  "a command that was sent after an outage gets its full time limit, even if the client has never stopped sending",
-			changes: in("internal/redis/resp/reader.go", "if arrivedAt.After(c.pipe.arrival.ReceivedAt) {", "if false {"),
-			killers: by(resp, "TestAClientThatNeverStopsSending"),
-		},
-		{
-			name:    "a-bulk-load-waits-again-for-a-shard-that-is-down",
-			breaks:  "the commands behind a failed request get only a short attempt, even during a bulk load",
-			changes: in("internal/redis/resp/internal/pipeline/timeouts.go", "case isBulk && waited == 0:", "case isBulk && waited < 2*fullTimeout:"),
-			killers: by(resp, "TestALongPipelineTakesTheTimeOfACommand"),
-		},
-		{
-			name:    "an-outage-shortens-later-commands",
-			breaks:  "a command that is received after an outage gets its full time limit",
-			changes: in("internal/redis/resp/internal/pipeline/timeouts.go", "longest = max(longest, timedOutAt.Sub(received))", "longest = max(longest, timedOutAt.Sub(received), t.fullTimeout*9/10)"),
-			killers: by(resp, "TestNoCommandFailsAfterAnOutage"),
-		},
-		{
-			name:    "attempts-too-short-for-a-slow-link",
-			breaks:  "a command that has waited behind a failed one is sent only if enough time remains for a response over a slow link",
-			changes: in("internal/redis/resp/internal/pipeline/timeouts.go", "WorthTrying(remaining, fullTimeout) {", "remaining > 0 {"),
-			killers: by(resp, "TestNoCommandFailsAfterAnOutage"),
-		},
-		{
-			name:    "commands-wait-until-replies-are-read",
-			breaks:  "a pipeline is executed even if its replies are not read",
-			changes: in("internal/redis/resp/output.go", "if o.state.CompareAndSwap(writeBegun, writeBlocked) {", "if false {"),
-			killers: by(resp, "TestLongAllIsSentBeforeReading"),
-			mayHang: true,
 		},
 		{
 			name:    "closing-cuts-a-pipeline",
@@ -120,12 +77,6 @@ func respMutants() []*mutant {
 			killers: by("./internal/redis/resp/internal/pipeline", "TestLaterCommandsLeaveACombinedRequestIntact"),
 		},
 		{
-			name:    "pipeline-combines-only-on-one-shard",
-			breaks:  "requests that wait for the same several shards are combined",
-			changes: in("internal/redis/resp/internal/pipeline/combine.go", "next == nil || r.spread", "next == nil || len(r.Shards) > 1"),
-			killers: by("./tests/virtual", "TestRedisHistoriesOnTwoShards"),
-		},
-		{
 			name:    "pipeline-combines-a-watch",
 			breaks:  "a transaction with WATCH keeps its conditions",
 			changes: in("internal/redis/resp/internal/pipeline/order.go", "r.staysApart || len(r.Message.Compares) > 0", "false"),
@@ -162,22 +113,10 @@ func respMutants() []*mutant {
 			killers: by(resp, "TestACombinedReadHasNoUnknownOutcome"),
 		},
 		{
-			name:    "combined-read-logs-large-values",
-			breaks:  "a connection with large values keeps its reads out of the log",
-			changes: in("internal/redis/resp/reread.go", "p.replies.recentValueBytes > loggedValueBytesMax", "false"),
-			killers: by(resp, "TestLargeValuesStayOutOfTheLog"),
-		},
-		{
 			name:    "combined-set-loses-its-ttl",
 			breaks:  "a plain operation keeps its expiry when it runs as a program",
 			changes: in("internal/redis/resp/asrun.go", "case put.TtlMs != 0:", "case false:"),
 			killers: by(resp, "TestCombinedCommandsKeepTheirTimes"),
-		},
-		{
-			name:    "combined-set-ignores-the-level",
-			breaks:  "SET enters frames of programs only if all leaders accept it",
-			changes: in("internal/redis/resp/asrun.go", ">= protocol.Level7", ">= protocol.Level6"),
-			killers: by(resp, "TestSetEntersFramesOfProgramsFromLevel7"),
 		},
 		{
 			name:    "combined-expire-loses-its-condition",
@@ -202,6 +141,134 @@ func respMutants() []*mutant {
 			breaks:  "a new client does not overtake those that are already waiting",
 			changes: in("internal/redis/resp/waitcall.go", "!hasDueClient[competitionKey], wantsReaders && !entry.isDue()", "!hasDueClient[competitionKey], !entry.isDue()"),
 			killers: by(resp, "TestNewcomersComeLast"),
+		},
+		{
+			name:    "failed-set-returns-an-empty-string",
+			breaks:  "SET with NX and GET fails if it cannot return the value that it has found",
+			changes: in("internal/redis/resp/results.go", "return missingValueFault(keyspace.Kind(r.GetType()))", `return ""`),
+			killers: by("./tests/virtual", "TestTranslatedCommandsAreAsInRedis"),
+		},
+		{
+			name:    "admit-drops-write-of-disconnected-client",
+			breaks:  "a large Redis write runs even if its client has disconnected",
+			changes: in("internal/redis/resp/admission.go", "owner.TakeEvenIfGone", "owner.Take"),
+			killers: by("./internal/redis/resp", "TestALargeWriteRunsAfterItsClientHasGone"),
+		},
+		{
+			name:    "admit-drops-upload-of-disconnected-client",
+			breaks:  "a large Redis write is read to its end even if its client has disconnected",
+			changes: in("internal/flow/admit/upload.go", "return wait(u.owner.gate.Anonymous())", "return err"),
+			killers: by("./internal/redis/resp", "TestALargeWriteRunsAfterItsClientHasGone"),
+		},
+		{
+			name:    "half-closed-redis-client-dropped",
+			breaks:  "a client that closes its sending direction gets its replies",
+			changes: in("internal/redis/resp/hangup.go", "delay = h.patience", ""),
+			killers: by(resp, "TestHalfClosedClientsGetTheirReplies"),
+		},
+	}
+}
+
+// clientMutants returns bugs in how Redis clients find nodes, retry commands and cache values.
+func clientMutants() []*mutant {
+	const resp, node = "./internal/redis/resp", "./node"
+	return []*mutant{
+		{
+			name:    "invalidation-overtakes-value",
+			breaks:  "an invalidation never overtakes the value that it invalidates",
+			changes: in("internal/redis/resp/tracking.go", "if recordsRead || recordsWrite || (isRead && t.Broadcast) {", "if recordsWrite {"),
+			killers: by(resp, "TestNoInvalidationOvertakesAValue"),
+		},
+		{
+			name:    "interrupted-watch-keeps-caches",
+			breaks:  "clients with caches are notified if invalidations may be late",
+			changes: in("client/watchstream.go", "if s.watcher.spec.namesOnly && !stopped {", "if false {"),
+			killers: append(by(node, "TestAWatchOfNamesReportsInterruptions"), by("./tests/virtual", "TestCachesAreOutdatedOnlyBriefly")...),
+		},
+		{
+			name:    "hidden-keys-appear-in-notifications",
+			breaks:  "clients get no notifications about pages and receipts",
+			changes: in("shardkv/internal/machine/selection.go", "return !keyname.IsHidden(e.Key) && (", "return ("),
+			killers: by(node, "TestNotificationsAtAnyNode"),
+		},
+		{
+			name:    "failed-script-runs-again",
+			breaks:  "a script that has failed after a change gets a receipt (its stored reply)",
+			changes: in("shardkv/internal/batches/once.go", "r.IsError() && !c.Once.KeepsErrors", "r.IsError()"),
+			killers: by(node, "TestOnce"),
+		},
+		{
+			name:    "receipt-ends-early",
+			breaks:  "a receipt outlasts a failover",
+			changes: in("shardkv/internal/batches/once.go", "env.Space.Now()+c.Once.KeepMs", "env.Space.Now()+c.Once.KeepMs/1000"),
+			killers: by("./tests/virtual", "TestOnceCountsOnce"),
+		},
+		{
+			name:    "timeout-has-no-receipt",
+			breaks:  "a retry of a blocking command that timed out gets the same reply",
+			changes: in("internal/redis/resp/blocking.go", "!receiptHasNull && !r.IsNull()", "!receiptHasNull"),
+			killers: by(node, "TestOnce"),
+		},
+		{
+			name:    "flushdb-clears-other-receipts",
+			breaks:  "clearing a database keeps the receipts of other databases",
+			changes: in("shardkv/internal/machine/effects.go", "if x.atLeastLevel3 {", "if false {"),
+			killers: by(node, "TestOnce"),
+		},
+		{
+			name:    "receipts-outlive-flushdb",
+			breaks:  "clearing a database clears its receipts",
+			changes: in("shardkv/internal/machine/effects.go", "isReceipt := x.atLeastLevel3 && r.Type == typeReceipt", "isReceipt := false"),
+			killers: by(node, "TestOnce"),
+		},
+	}
+}
+
+// notificationMutants returns bugs in the keyspace notifications of the Redis port.
+func notificationMutants() []*mutant {
+	return []*mutant{
+		{
+			name:    "notifications-end-with-a-restart",
+			breaks:  "notify-keyspace-events holds at nodes that restart or join",
+			changes: in("internal/redis/resp/notificationclasses.go", `m != nil && m.KeyspaceEvents != ""`, "false"),
+			killers: by("./tests/virtual", "TestNotificationsOfWritesOutliveNodes"),
+		},
+		{
+			name:    "notifications-forget-the-type",
+			breaks:  "the class of a notification is that of the key's type",
+			changes: in("shardkv/internal/watches/events.go", "\t\te.ValueOmitted = false\n", "\t\te.ValueOmitted = false\n\t\te.Type = 0\n"),
+			killers: by("./tests/virtual", "TestNotificationsAsRedis"),
+		},
+		{
+			name:    "notifications-end-with-a-take-over",
+			breaks:  "a successor inherits notify-keyspace-events",
+			changes: in("internal/backup/create.go", "\tr.KeyspaceEvents = s.m.KeyspaceEvents\n", ""),
+			killers: by("./cmd/flotilla", "TestSuccessorsInheritKeyspaceNotifications"),
+		},
+	}
+}
+
+// userLimitMutants returns bugs in the limits of users.
+func userLimitMutants() []*mutant {
+	const virtual = "./tests/virtual"
+	return []*mutant{
+		{
+			name:    "user-limits-unlock-default",
+			breaks:  "a limit does not change the rights of the default user",
+			changes: in("internal/keys/access/user.go", "case keepsInitialRights:", "case keepsInitialRights && false:"),
+			killers: by("./internal/keys/access", "TestALimitDoesNotUnlockTheDefaultUser"),
+		},
+		{
+			name:    "user-limits-let-commands-overtake",
+			breaks:  "no command of a pipeline overtakes one that the rate has refused",
+			changes: in("internal/redis/resp/userlimits.go", "	l := &c.limits\n	switch {\n", "	l := &c.limits\n	l.rateFault, l.waited = \"\", 0\n	switch {\n"),
+			killers: by(virtual, "TestARefusedCommandHasNoEffect"),
+		},
+		{
+			name:    "user-limits-run-commands-at-the-timeout",
+			breaks:  "a command that has waited for the rate does not run when its client times out",
+			changes: in("internal/flow/admit/userlimit/pause.go", "if nextSecond == 0 {", "if nextSecond >= 0 {"),
+			killers: by(virtual, "TestAWriteDoesNotRunWhenItsClientTimesOut"),
 		},
 	}
 }

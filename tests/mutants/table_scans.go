@@ -13,7 +13,6 @@ func scanMutants() []*mutant {
 		cache    = "shardkv/internal/names/cache.go"
 		load     = "shardkv/internal/names/load.go"
 		adapter  = "shardkv/internal/machine/name_cache.go"
-		merged   = "shardkv/internal/machine/merged_scan.go"
 		filtered = "shardkv/filtered_scan.go"
 	)
 	simulation := by("./tests/sim", "TestMergedPages")
@@ -23,12 +22,6 @@ func scanMutants() []*mutant {
 			breaks:  "the first scan of a lock sees all earlier places",
 			changes: in("shardkv/read.go", " && h.LastVersion >= filter.Token()", ""),
 			killers: slices.Concat(by("./tests/sim", "TestFirstScansReachDeposedLeaders"), by(shardkv, "TestOnlyTheFirstScanOfALockSkipsTheReadIndex")),
-		},
-		{
-			name:    "scan-fetches-ahead-behind-large-values",
-			breaks:  "a shard whose page takes much memory gets no further page early",
-			changes: in("client/scan.go", " && !cur.holdsLargeValues()", ""),
-			killers: by("./client", "TestAScanFetchesAheadOnlyBehindSmallValues"),
 		},
 		{
 			name:    "stored-key-bypasses-the-names",
@@ -85,24 +78,6 @@ func scanMutants() []*mutant {
 			killers: by(machine, "TestAMergedScanSkipsNoDamagedKey"),
 		},
 		{
-			name:    "load-reads-values",
-			breaks:  "an iterator for keys reads no blob file",
-			changes: in("raft/statestore/iter.go", "if found && !i.skipsValues {", "if found {"),
-			killers: by("./raft/statestore", "TestAKeyIterReadsNoBlobFile"),
-		},
-		{
-			name:    "long-scan-fills-the-names",
-			breaks:  "a scan of a large range loads no names",
-			changes: in(merged, "need.onlyIfSparse = true", "need.onlyIfSparse = false"),
-			killers: by(machine, "TestWhatAMergedScanCosts"),
-		},
-		{
-			name:    "deleted-names-stay",
-			breaks:  "the names of many deleted keys cost look-ups only once",
-			changes: in(merged, "if staleLeft <= 0 {", "if false {"),
-			killers: by(machine, "TestWhatAMergedScanCosts"),
-		},
-		{
 			name:    "merged-page-ignores-a-lock",
 			breaks:  "a merged page does not cover a shard in which a transaction will create a key of the range",
 			changes: in("shardkv/machine.go", " || o.served[i].isLocked || ", " || "),
@@ -151,30 +126,6 @@ func scanMutants() []*mutant {
 			killers: by("./internal/keys/shardscan", "TestAWalkFindsEachKeyOnce"),
 		},
 		{
-			name:    "old-cursor-names-a-shard",
-			breaks:  "a lost cursor of release 0.7.0 starts its scan over",
-			changes: in("internal/keys/cursors/number.go", "cursor&mark == mark && ", ""),
-			killers: by("./internal/keys/cursors", "TestALostCursorOfAnOldReleaseStartsOver"),
-		},
-		{
-			name:    "lost-cursor-finishes-no-shard",
-			breaks:  "a scan of small shards ends even if each cursor is lost",
-			changes: in("internal/redis/resp/scan.go", "if isLost {", "if isLost && false {"),
-			killers: by("./internal/redis/resp", "TestAScanEndsIfEachCursorIsLost"),
-		},
-		{
-			name:    "scan-fails-after-one-timeout",
-			breaks:  "a step of a scan returns an empty page while its shard is unavailable",
-			changes: in("internal/redis/resp/scanoutage.go", "return len(group.Members) > 0", "return len(group.Members) < 0"),
-			killers: by("./internal/redis/resp", "TestAScanOutlastsAnOutage"),
-		},
-		{
-			name:    "cursor-forgets-its-losses",
-			breaks:  "a scan gets past a large shard even if each cursor is lost",
-			changes: in("internal/keys/cursors/table.go", "losses: p.Losses, ", ""),
-			killers: by("./internal/redis/resp", "TestAScanEndsIfEachCursorIsLost"),
-		},
-		{
 			name:    "hidden-key-moves-a-cursor",
 			breaks:  "the cursor that a script gets does not depend on unreadable keys",
 			changes: in("shardkv/batch_list.go", "Filter: batches.FilterOf(step),", ""),
@@ -191,12 +142,6 @@ func scanMutants() []*mutant {
 			breaks:  "a script that is refused with all keys runs again, and its SCAN takes steps",
 			changes: in("shardkv/internal/batches/batch.go", "case p.IsRefused() && p.ShrinkScans():", "case false:"),
 			killers: by(virtual, "TestScanInAScriptTakesStepsOnlyIfItMust"),
-		},
-		{
-			name:    "merged-pages-before-the-upgrade",
-			breaks:  "clients ask for merged pages only from feature level 6 on",
-			changes: in("internal/keys/shardscan/shardscan.go", "m.Level >= protocol.Level6 && ", ""),
-			killers: by("./internal/keys/shardscan", "TestOnlyLargeGroupsMerge"),
 		},
 	}
 }

@@ -23,12 +23,6 @@ func txnMutants() []*mutant {
 			killers: by(machine, "TestAForecastIsWhatResolveReturns"),
 		},
 		{
-			name:    "forecast-before-the-upgrade",
-			breaks:  "results from Prepare and offers to decide need feature level 7",
-			changes: in("shardkv/submit.go", "r.Txn.LimitToLevel(g.machine.level.Load())", ""),
-			killers: by("./tests/sim", "TestHotAccounts"),
-		},
-		{
 			name:    "offer-drops-the-former-home",
 			breaks:  "after an offer to decide, the former home is a participant",
 			changes: in("internal/routing/hotkeys.go", "append(slices.Delete(t.parties, i, i+1), home)", "append(t.parties[:i], home)"),
@@ -39,60 +33,6 @@ func txnMutants() []*mutant {
 			breaks:  "a lock that was taken out of order yields to requests that wait for it",
 			changes: in("shardkv/internal/leader/in_doubt.go", "d.yields && isWaitedFor", "false && isWaitedFor"),
 			killers: by("./shardkv", "TestALockOutOfOrderYields"),
-		},
-		{
-			name:    "full-fence-is-not-set",
-			breaks:  "a program across groups completes beside constant writes",
-			changes: in("shardkv/batch_across.go", "b.NoteFailedCommit(finished)", ""),
-			killers: by("./tests/virtual", "TestProgramsAcrossGroupsDoNotStarve"),
-		},
-		{
-			name:    "full-fence-is-not-lifted",
-			breaks:  "a batch lifts its fences when it ends",
-			changes: in("shardkv/batch_run.go", "b.fences.lift(b.group.server)", ""),
-			killers: by("./tests/virtual", "TestWritesOfTheSameKeysInSeveralGroupsDoNotTimeOut"),
-		},
-		{
-			name:    "full-fence-stays-in-the-old-group",
-			breaks:  "a fence ends if its shard leaves the group",
-			changes: in("shardkv/internal/leader/txn.go", "g.markReady(g.fences.endMoved(g.replica))", ""),
-			killers: by("./shardkv/internal/leader", "TestAFullFenceEndsIfItsShardHasLeft"),
-		},
-		{
-			name:    "full-fence-is-missed-in-the-new-group",
-			breaks:  "a lift follows a shard that has just moved",
-			changes: in("shardkv/batch_fences.go", "len(f.shards) >= ownLiftsMax", "true"),
-			killers: by("./shardkv", "TestLiftsGoToTheFirstShardsAndToEachGroup"),
-		},
-		{
-			name:    "full-fence-lets-batches-pass",
-			breaks:  "programs wait for a full fence",
-			changes: in("shardkv/internal/leader/batch.go", "!g.lockTable.IsIdle() &&", "false &&"),
-			killers: by("./shardkv/internal/leader", "TestOnlyItsTicketPassesAFullFence"),
-		},
-		{
-			name:    "full-fence-never-ends",
-			breaks:  "the fences of a failed node end",
-			changes: in("shardkv/internal/leader/full_fences.go", " || !now.Time.Before(h.Owner.fenceEnd)", ""),
-			killers: by("./shardkv/internal/leader", "TestAFullFenceEndsByItself"),
-		},
-		{
-			name:    "full-fence-outlasts-an-abort",
-			breaks:  "a transaction that starts again holds no fence out of order",
-			changes: in("shardkv/internal/leader/txn.go", "isAbort && fence != nil", "false && fence != nil"),
-			killers: by("./shardkv/internal/leader", "TestAnAbortedPrepareLeavesNoFence"),
-		},
-		{
-			name:    "full-fence-is-renewed-by-a-waiter",
-			breaks:  "a deadlock of fences ends after a second",
-			changes: in("shardkv/internal/leader/txn.go", "if txn != nil && txn.IsHeld() {", "if txn != nil {"),
-			killers: by("./shardkv/internal/leader", "TestBatchesThatWaitForEachOtherRenewNoFence"),
-		},
-		{
-			name:    "batch-offer-is-not-made",
-			breaks:  "writes of the same keys in several groups share a batch",
-			changes: in("shardkv/internal/leader/hot_keys.go", "offer.OffersBatch = isBatch", ""),
-			killers: by("./shardkv/internal/leader", "TestWhichPreparesAreOfferedABatch"),
 		},
 		{
 			name:    "batch-offer-counts-as-success",
@@ -179,12 +119,6 @@ func txnMutants() []*mutant {
 			killers: by(machine, "TestLockedKeysDoNotExpire"),
 		},
 		{
-			name:    "participant-keeps-all-answers",
-			breaks:  "a Prepare acknowledges the responses to earlier steps, so that the participant can forget them",
-			changes: in("shardkv/internal/machine/txn.go", "seq: intent.Number.Seq, lowest: intent.lowest}", "seq: intent.Number.Seq}"),
-			killers: by(machine, "TestAParticipantForgetsAnswers"),
-		},
-		{
 			name:    "recovered-group-joins-transactions-too-early",
 			breaks:  "a recovered group takes part in no transaction until it has adopted the shard table",
 			changes: in("shardkv/internal/machine/txn.go", "!isForget && m.state.Unsettled(m.floor)", "!isForget && false"),
@@ -195,6 +129,133 @@ func txnMutants() []*mutant {
 			breaks:  "a recovered group takes part in transactions again when it has adopted the shard table",
 			changes: in("shardkv/internal/moves/settle.go", "len(entries) == 0 && hs.isRecovered", "len(entries) == 0 && hs.isRecovered && hs.floor == 0"),
 			killers: by("./shardkv", "TestARecoveredGroupTakesPartAgain"),
+		},
+	}
+}
+
+// undoneMutants returns bugs in how operations fail, and in what their failure undoes.
+func undoneMutants() []*mutant {
+	return []*mutant{
+		{
+			name:    "veto-is-not-passed-on",
+			breaks:  "a participant's failure undoes the transaction",
+			changes: in("internal/routing/commit.go", "txn.OpsFail = txn.OpsFail || !f.GetOtherwise()", ""),
+			killers: by("./tests/sim", "TestUndoneBundles"),
+		},
+		{
+			name:    "veto-of-the-other-branch-counts",
+			breaks:  "a failure counts only in the branch that the compares select",
+			changes: in("shardkv/internal/machine/txn_parts.go", "(compared && c.OpsFail) ||", "c.OpsFail ||"),
+			killers: by("./shardkv/internal/machine", "TestTheHomeUndoesOnlyTheSelectedBranch"),
+		},
+		{
+			name:    "trial-misses-earlier-writes",
+			breaks:  "a trial sees the earlier operations of its branch",
+			changes: in("shardkv/internal/machine/trial.go", "f.dropsWrites = i == len(ops)-1", "f.dropsWrites = true"),
+			killers: by("./shardkv/internal/machine", "TestATrialSeesEarlierOperations"),
+		},
+		{
+			name:    "txn-commits-a-part",
+			breaks:  "by default, a Txn changes nothing if an operation fails",
+			changes: in("client/txn.go", "isUndoable := !t.independently &&", "isUndoable := false && !t.independently &&"),
+			killers: by("./client", "TestAllOrNothingOnANode"),
+		},
+		{
+			name:    "operation-replaces-etcd",
+			breaks:  "no operation of a client changes the key of a virtual etcd",
+			changes: in("shardkv/internal/machine/etcd_guard.go", "exists && isEtcdType(old.Type), err", "exists && false, err"),
+			killers: by("./tests/virtual", "TestOnlyItsOwnCommandDeletesAVirtualEtcd"),
+		},
+		{
+			name:    "command-replaces-etcd",
+			breaks:  "no Redis command changes the key of a virtual etcd",
+			changes: in("internal/keys/keyspace/guard.go", "if s.guardsEtcds && k.isEtcd() {", "if false {"),
+			killers: by("./tests/virtual", "TestOnlyItsOwnCommandDeletesAVirtualEtcd"),
+		},
+		{
+			name:    "write-finds-lapsed-hash",
+			breaks:  "writes take a hash for absent if all its fields have expired",
+			changes: in("shardkv/internal/machine/fields.go", "\treturn !isFound\n", "\treturn !isFound && false\n"),
+			killers: by("./tests/virtual", "TestWritesFindNoHashWhoseFieldsHaveExpired"),
+		},
+	}
+}
+
+// coordinatorMutants returns bugs in how the client coordinates transactions on several shards.
+func coordinatorMutants() []*mutant {
+	const routing = "./internal/routing"
+	return []*mutant{
+		{
+			name:    "released-by-client-after-decide",
+			breaks:  "once Decide was sent, the client does not abort the transaction on its own",
+			changes: in("internal/routing/transaction.go", "\tif !t.mayHaveEffect() {\n\t\tr.abortAttempt(now, t)", "\tif true {\n\t\tr.abortAttempt(now, t)"),
+			killers: by(routing, "TestACallThatEndsAfterItsDecideMayHaveHadAnEffect"),
+		},
+		{
+			name:    "unanswered-prepares-not-released",
+			breaks:  "abandoning an attempt also closes the sequence numbers of the Prepare requests that got no response",
+			changes: in("internal/routing/commit.go", "p.mayBePrepared = p.step.mayHaveEffect()", ""),
+			killers: by(routing, "TestPreparesGoOutTogetherUntilOneMeetsALock"),
+		},
+		{
+			name:    "waits-for-locks-in-any-order",
+			breaks:  "transactions that wait for locks take them in the order of groups",
+			changes: in("internal/routing/commit.go", "\t\tif t.isSequential {\n\t\t\tbreak\n\t\t}\n", ""),
+			killers: by(routing, "TestPreparesGoOutTogetherUntilOneMeetsALock"),
+		},
+		{
+			name:    "home-that-does-not-respond-leaves-locks",
+			breaks:  "a transaction whose home group is down leaves no lock in the other groups",
+			changes: in("internal/routing/commit.go", "now.Sub(g.answeredAt) <= answerAgeMax", "true"),
+			killers: by(routing, "TestAHomeThatWasNotHeardFromIsAskedFirst"),
+		},
+		{
+			name:    "locked-keys-stay-while-a-group-is-down",
+			breaks:  "an unresponsive group does not keep the keys of other groups locked",
+			changes: in("internal/routing/retry.go", "if c.wouldHoldUpOthers(rule) {", "if false {"),
+			killers: by(routing, "TestAGroupThatFailsDoesNotKeepOthersLocked"),
+		},
+		{
+			name:    "moved-decide-taken-for-aborted",
+			breaks:  "only the log of the home group can prove that a Decide with an unknown outcome had no effect",
+			changes: in("internal/routing/transaction.go", "\tcase !t.inDoubt:\n", "\tcase flotillav1.Code(f.Last) == flotillav1.Code_MOVED, !t.inDoubt:\n"),
+			killers: by(routing, "TestADecideThatMovedIsCleared"),
+		},
+		{
+			name:    "step-routed-by-only-one-of-its-shards",
+			breaks:  "a step of a transaction is sent only to a group that serves all of its shards",
+			changes: in("internal/routing/attempt.go", "if c.isPinned() && c.attempt.group != c.party.group {", "if false {"),
+			killers: by(routing, "TestAMapMayMoveAStepThatWaits"),
+		},
+		{
+			name:    "participants-forget-too-early",
+			breaks:  "a client acknowledges a participant's sequence number only after it has the results",
+			changes: in("internal/routing/commit.go", "int(answer.GetResultBytes())\n", "int(answer.GetResultBytes())\n\tp.number.finish()\n"),
+			killers: by(routing, "TestParticipantResultsAreNotAcknowledgedBeforeTheyArrive"),
+		},
+		{
+			name:    "values-read-at-different-times",
+			breaks:  "values that are read together come from the same point in time",
+			changes: in("internal/routing/multiread.go", "len(t.parties) == 1, s.checking && (len(s.changedShards) == 0 || t.bundle != nil):", "true:"),
+			killers: by(routing, "TestAReadOfSeveralGroupsIsChecked"),
+		},
+		{
+			name:    "transaction-starts-when-first-in-only-one-shard",
+			breaks:  "a transaction starts only when it is first in line in all its shards",
+			changes: in("internal/routing/lane.go", "case c.frontCount < len(c.laneShards):", "case c.frontCount != 1:"),
+			killers: by(routing, "TestATransactionWaitsUntilItIsFirstInAllItsShards"),
+		},
+		{
+			name:    "unknown-transaction-overtaken",
+			breaks:  "a transaction with an unknown outcome cannot take effect after the next call in any shard of its home group",
+			changes: in("internal/routing/lane.go", "(c.txn == nil || carrier.txn.isAtHome(shard)) {", "shard == c.laneShards[0] {"),
+			killers: by(routing, "TestAnUnknownTransactionIsClosedBeforeTheNextCall"),
+		},
+		{
+			name:    "old-steps-are-sent-again",
+			breaks:  "a step of an attempt that has ended is not sent again",
+			changes: in("internal/routing/links.go", "if c.state == stateInFlight {", "if true {"),
+			killers: by(routing, "TestALostConnectionEndsAllStepsOnce"),
 		},
 	}
 }

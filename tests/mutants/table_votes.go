@@ -57,12 +57,6 @@ func voteMutants() []*mutant {
 			killers: by(moves, "TestCountVotes"),
 		},
 		{
-			name:    "vote-holds-up-the-catch-up",
-			breaks:  "the catch-up goes on as soon as a majority has confirmed a new leader",
-			changes: in(vote, "ballots, p.wantsChanges())", "ballots, false)"),
-			killers: by(shardkv, "TestTheCatchUpDoesNotWaitForAllVoters"),
-		},
-		{
 			name:    "vote-keeps-an-outvoted-digest",
 			breaks:  "a leader whose digest may be wrong computes it again before it sends a page",
 			changes: in(vote, "\t\t\texport.Export.DiscardDigest()\n", ""),
@@ -189,34 +183,10 @@ func verificationMutants() []*mutant {
 			killers: by(machine, "TestAMoveKeepsItsVerification"),
 		},
 		{
-			name:    "verify-names-no-key",
-			breaks:  "the log names a key that differs",
-			changes: in(mismatch, "\tv.mismatch.hasSearched = true\n\tv.phase = comparingPages", "\tv.mismatch.hasSearched = true"),
-			killers: by(shardkv, "TestADifferenceAtTheTargetIsFoundAndNamed"),
-		},
-		{
-			name:    "verify-names-no-surplus-key",
-			breaks:  "the log names a key that nobody has written",
-			changes: in(compare, "name == nil && err == nil &&", "false &&"),
-			killers: by(shardkv, "TestADifferenceAtTheTargetIsFoundAndNamed"),
-		},
-		{
-			name:    "verify-blames-a-deleted-key",
-			breaks:  "a key that a client may have deleted does not hide one that certainly differs",
-			changes: in(importer, " && !difference.MayBeDeleted", ""),
-			killers: by(shardkv, "TestADifferenceAtTheTargetIsFoundAndNamed"),
-		},
-		{
 			name:    "verify-takes-damage-for-a-difference",
 			breaks:  "an unreadable block is no difference",
 			changes: in(compare, "\tcase err != nil:\n\t\treturn Difference{}, err", "\tcase err != nil:\n\t\treturn Difference{What: string(name)}, err"),
 			killers: by(machine, "TestAnUnreadableKeyIsNoDifference"),
-		},
-		{
-			name:    "verify-ignores-a-hold",
-			breaks:  "a hold delays the scan of a served copy",
-			changes: in(importer, "v.isByDigests && v.mustWait(target):", "false:"),
-			killers: by(moves, "TestAHoldDelaysTheScanOfAServedCopy"),
 		},
 		{
 			name:    "verify-by-digests-below-level-six",
@@ -243,88 +213,16 @@ func verificationMutants() []*mutant {
 			killers: by(moves, "TestTwoPackedPagesAreJoined"),
 		},
 		{
-			name:    "window-without-a-limit",
-			breaks:  "an import has at most four chunks in the log",
-			changes: in(window, " && w.chunks < windowChunksMax", ""),
-			killers: by(moves, "TestTheWindowIsBounded"),
-		},
-		{
-			name:    "window-ignores-clients",
-			breaks:  "a client's write waits behind one chunk at most",
-			changes: in(window, "yields := target.HasClients && ", "yields := false && "),
-			killers: by(moves, "TestClientsWaitBehindOneChunk"),
-		},
-		{
-			name:    "window-without-a-limit-in-bytes",
-			breaks:  "large chunks fill the window sooner",
-			changes: in(window, " && w.bytes < windowBytesMax", ""),
-			killers: by(moves, "TestTheWindowIsBounded"),
-		},
-		{
-			name:    "window-without-a-limit-for-the-node",
-			breaks:  "the chunks of all imports of a node are bounded together",
-			changes: in(window, ">= nodeWindowBytesMax", "< 0"),
-			killers: by(moves, "TestTheWindowsOfANodeAreBounded"),
-		},
-		{
 			name:    "window-goes-on-behind-a-lost-chunk",
 			breaks:  "after a lost chunk, the copy continues from the applied state",
 			changes: in(window, "\t\tv.window.mustDrain = true\n", ""),
 			killers: by(moves, "TestAfterALostChunkTheCopyContinuesFromTheAppliedState"),
 		},
 		{
-			name:    "window-ignores-a-hold",
-			breaks:  "a hold stops a copy whose window never empties",
-			changes: in(window, " || v.mustWait(target)", ""),
-			killers: by(moves, "TestWhatStopsAFirstCopyAlsoStopsItsWindow"),
-		},
-		{
-			name:    "credit-never-shrinks",
-			breaks:  "the windows of a move shrink on a narrow link",
-			changes: in("shardkv/internal/moves/credit.go", "*c = min(*c, fitting)", "*c = max(*c, fitting)"),
-			killers: by(moves, "TestCreditsFollowTheLink"),
-		},
-		{
-			name:    "credit-on-short-links",
-			breaks:  "clients wait behind one chunk on a short link",
-			changes: in("shardkv/internal/moves/links.go", "m.shortest < longRoundTrip", "false"),
-			killers: by(moves, "TestOnlyLongLinksGetACredit"),
-		},
-		{
-			name:    "credit-survives-a-timeout",
-			breaks:  "a request that has failed is repeated for one page",
-			changes: in("shardkv/internal/moves/importer.go", "v.fetch.credit = 0", ""),
-			killers: by(moves, "TestAFailedRequestIsRepeatedForOnePage"),
-		},
-		{
-			name:    "credit-ignores-memory",
-			breaks:  "the imports of a node share the memory for responses",
-			changes: in("shardkv/internal/moves/fetch.go", "target.ResponseBytes/v.node.copyCount()", "target.ResponseBytes"),
-			killers: by(moves, "TestCreditsShareTheLimitsOfTheNode"),
-		},
-		{
-			name:    "credit-outruns-the-log",
-			breaks:  "changes are fetched as fast as they are applied",
-			changes: in("shardkv/internal/moves/fetch.go", "rate = max(1, v.window.bytesPerSecond)", "rate = 0"),
-			killers: by(moves, "TestChangesAreFetchedAtTheRateOfTheLog"),
-		},
-		{
-			name:    "credit-ends-throttling",
-			breaks:  "writers stay slowed while the target applies its queue",
-			changes: in("shardkv/internal/leader/pace.go", "idleMin = queueTimeMax", "idleMin = paceIdleMin"),
-			killers: by("./shardkv/internal/leader", "TestThePaceFollowsATargetWithAQueue"),
-		},
-		{
 			name:    "credit-skips-pages",
 			breaks:  "a response has all pages up to its last one",
 			changes: in("shardkv/internal/moves/source.go", "r.Further = append(r.Further, page)", "r.Further = append(r.Further[:0], page)"),
 			killers: by("./tests/sim", "TestALeaderFailsWhileAMoveFetchesAhead"),
-		},
-		{
-			name:    "credit-counts-as-caught-up",
-			breaks:  "writers are slowed until a hand-off is possible",
-			changes: in("shardkv/move_source.go", " IsAhead: p.GetAhead(),", ""),
-			killers: by("./shardkv", "TestATargetThatFetchesAheadIsStillBehind"),
 		},
 	}
 }

@@ -48,12 +48,6 @@ func coreMutants() []*mutant {
 			killers: by("./raft/internal/detour", "TestGroupsWaitOnlyForTheirOwnEntries"),
 		},
 		{
-			name:    "detour-silent-for-ever",
-			breaks:  "a half-open connection for large entries is replaced",
-			changes: in("raft/transport/detour_receive.go", "case j.merger.IsWaiting() && j.isSilent():", "case false:"),
-			killers: by("./raft/transport", "TestAFailedDetourIsReplaced"),
-		},
-		{
 			name:    "leader-counts-what-it-has-not-synced",
 			breaks:  "a leader counts its own log only as far as it is durable",
 			changes: in("raft/commit.go", "return r.log.durable\n", "return r.log.last\n"),
@@ -108,18 +102,6 @@ func coreMutants() []*mutant {
 			killers: by(raft, "TestReadRoundsOverlap"),
 		},
 		{
-			name:    "overlap-for-each-follower",
-			breaks:  "on short links, the reads of several followers share a round",
-			changes: in("raft/readindex.go", "other.from == p.from", "true"),
-			killers: by(raft, "TestFollowersShareTheNextRoundUnlessTheirReadsOverlap"),
-		},
-		{
-			name:    "overlap-on-busy-nodes",
-			breaks:  "nodes whose answers are late get no further requests for a read index",
-			changes: in("raft/multiraft/readpace.go", "+p.latest-p.roundTrip", ""),
-			killers: by("./raft/multiraft", "TestTheGapBetweenIndexRequests"),
-		},
-		{
 			name:    "any-follower-confirms-its-read",
 			breaks:  "a follower's read needs a round of heartbeats, unless the follower and the leader are a quorum",
 			changes: in("raft/readindex.go", "id == r.self || id == read.from })", "true })"),
@@ -142,30 +124,6 @@ func coreMutants() []*mutant {
 			breaks:  "a reply to a read from before a restart is ignored",
 			changes: in("raft/readindex.go", "uint64(r.rand(1<<31-1)+1) << 32", "1 << 32"),
 			killers: by(raft, "TestReadReplyFromBeforeARestartIsIgnored"),
-		},
-		{
-			name:    "lease-without-acknowledgement",
-			breaks:  "a lease needs a quorum that has acknowledged a heartbeat of the leader's term",
-			changes: in("raft/readindex.go", "reads.lease.confirmThrough(confirmed)", "reads.lease.confirmThrough(reads.round)"),
-			killers: by(raft, "TestLeaseEnds"),
-		},
-		{
-			name:    "lease-counts-from-the-answer",
-			breaks:  "a reply confirms the round that it echoes, not the latest one",
-			changes: in("raft/replication.go", "r.confirmRound(p, b.ReadRound)", "r.confirmRound(p, l.reads.round)"),
-			killers: []killer{{pkg: raft, test: "TestLeaseEnds"}, {pkg: raft, test: "TestReadNeedsARoundOfItsOwn"}},
-		},
-		{
-			name:    "lease-kept-over-a-transfer",
-			breaks:  "a leader gives up its lease before it sends TimeoutNow",
-			changes: in("raft/transfer.go", "l.reads.lease.waived = true", "l.reads.lease.waived = false"),
-			killers: by(raft, "TestTransferDropsLease"),
-		},
-		{
-			name:    "promise-to-lease-forgotten-at-restart",
-			breaks:  "after a start, a replica grants no vote until every lease that it may have supported has expired",
-			changes: in("raft/raft.go", "\tr.suspicion.on = c.Suspect\n", "\tr.suspicion.on = c.Suspect\n\tr.election.sinceLeader = options.ElectionTicks\n"),
-			killers: by(raft, "TestPromiseOutlivesSuspicionAndRestart"),
 		},
 		{
 			name:    "suspect-votes",
@@ -256,6 +214,62 @@ func coreMutants() []*mutant {
 			breaks:  "after a snapshot at index i the next applied entry is i+1",
 			changes: in("raft/snapshot.go", "\tr.skipTo(s.Index)\n", "\tr.skipTo(s.Index + 1)\n"),
 			killers: by(raft, "TestLaggardGetsSnapshot"),
+		},
+	}
+}
+
+// lostWriteMutants returns bugs in what follows a loss of acknowledged writes.
+func lostWriteMutants() []*mutant {
+	forks := by("./raft/multiraft", "TestAReplicaWithAnotherHistoryStops")
+	const stops = "a replica whose leader has another history stops"
+	return []*mutant{
+		{
+			name:    "diverged-terms-not-compared",
+			breaks:  stops,
+			changes: in("raft/divergence.go", "err == nil && term != leaderTerm", "err == nil && term != leaderTerm && false"),
+			killers: by("./raft", "TestAnotherTermAtACommittedIndexIsReported"),
+		},
+		{
+			name:    "diverged-fingerprints-not-compared",
+			breaks:  stops,
+			changes: in("raft/divergence.go", "if leaders.value == 0 {", "if true {"),
+			killers: forks,
+		},
+		{
+			name:    "diverged-read-served",
+			breaks:  "a follower serves no write that its leader has lost",
+			changes: in("raft/divergence.go", "index != 0 && index < read.commit", "false"),
+			killers: forks,
+		},
+		{
+			name:    "diverged-log-dropped-after-restart",
+			breaks:  "a restarted leader keeps the entries that a member which is down may need",
+			changes: in("raft/raft.go", "r.neededFrom = r.log.firstIndex()", ""),
+			killers: forks,
+		},
+		{
+			name:    "diverged-short-candidate-elected",
+			breaks:  "a candidate that lacks committed entries gets no vote",
+			changes: in("raft/elections.go", "b.LastLogIndex >= r.log.commit", "true"),
+			killers: by("./raft", "TestACandidateWithoutCommittedEntriesGetsNoVote"),
+		},
+		{
+			name:    "diverged-follower-commits-leaders-entries",
+			breaks:  "a follower acknowledges no uncommitted entry that it has not compared",
+			changes: in("raft/append_entries.go", "min(r.log.commit, a.LeaderCommit)", "r.log.commit"),
+			killers: by("./raft", "TestAHeartbeatIsAcknowledgedOnlyAsFarAsBothHaveCommitted"),
+		},
+		{
+			name:    "recovery-repeats-versions",
+			breaks:  "versions rise after a recovery",
+			changes: in("shardkv/internal/machine/machine.go", "skipAfterRecovery(m)", ""),
+			killers: by("./cmd/flotilla", "TestVersionsAndTokensRiseAfterARecovery"),
+		},
+		{
+			name:    "recovery-repeats-versions-of-a-move",
+			breaks:  "versions rise if a recovery has lost the end of a move",
+			changes: in("shardkv/internal/machine/versions.go", " || id < r.lostWrites.beforeMove", ""),
+			killers: by("./shardkv/internal/machine", "TestVersionsSkipBesideAMove"),
 		},
 	}
 }

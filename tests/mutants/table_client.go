@@ -5,36 +5,6 @@ package main
 func promiseMutants() []*mutant {
 	return []*mutant{
 		{
-			name:    "promise-client-hangs-on-silent-first-address",
-			breaks:  "a client connects although the first address of a name is silent",
-			changes: in("internal/network/reach/network.go", "race(ctx, len(ips), headStart,", "race(ctx, len(ips), time.Hour,"),
-			killers: by("./internal/network/reach", "TestANameWithABadFirstAddress"),
-		},
-		{
-			name:    "promise-slow-dns-prevents-connecting",
-			breaks:  "a client connects even if each DNS lookup takes longer than a call waits",
-			changes: in("internal/network/reach/connector.go", "c.keepAsSpare(key, newAttempt)", "newAttempt.cancel()"),
-			killers: by("./internal/network/reach", "TestANameWithABadFirstAddress"),
-		},
-		{
-			name:    "promise-client-opens-no-tunnels",
-			breaks:  "a client works even if it reaches only one node, through a forwarded port",
-			changes: in("internal/network/reach/history.go", "serversMax = 3", "serversMax = 0"),
-			killers: by("./tests/virtual", "TestOneForwardedPortIsEnough"),
-		},
-		{
-			name:    "promise-client-floods-node-with-connections",
-			breaks:  "a client does not add to the overload of a node",
-			changes: in("internal/network/reach/pacer.go", "silence > unansweredGrace", "silence < 0"),
-			killers: by("./internal/network/reach", "TestAnOverloadedNodeGetsFewConnections"),
-		},
-		{
-			name:    "promise-batch-ignores-its-size",
-			breaks:  "a large batch gets through a slow link",
-			changes: in("client/batch.go", "c.start(p, bytes, due)", "c.start(p, 0, c.deadlineOf(ctx, 0))"),
-			killers: by("./tests/virtual", "TestLargeWritesPassASlowLink"),
-		},
-		{
 			name:    "promise-write-with-seq-zero-applied-twice",
 			breaks:  "the write with seq 0 takes effect once",
 			changes: in("shardkv/internal/requests/request.go", " || s.GetBirthMs() > 0", ""),
@@ -57,12 +27,6 @@ func promiseMutants() []*mutant {
 			breaks:  "a scan sees an acknowledged transaction",
 			changes: in("shardkv/internal/machine/txn_lock.go", "Contains(key) || visit(key)", "Contains(key) || true"),
 			killers: by("./tests/virtual", "TestEveryReaderSeesAnAcknowledgedTransaction"),
-		},
-		{
-			name:    "promise-watch-misses-an-abort",
-			breaks:  "a watch that waits for a transaction begins soon after that transaction is aborted",
-			changes: in("shardkv/watch.go", "pause > 0 {", "pause < 0 {"),
-			killers: by("./shardkv", "TestAWatchBeginsSoonAfterAnAbort"),
 		},
 		{
 			name:    "promise-lag-ignores-intents",
@@ -167,21 +131,9 @@ func promiseMutants() []*mutant {
 			killers: by("./tests/virtual", "TestALateRenewalDoesNotDisplaceTheLockHolder"),
 		},
 		{
-			name:    "promise-waiters-read-the-whole-queue",
-			breaks:  "the bytes that a waiter reads do not grow with the queue",
-			changes: in("shardkv/internal/reads/ops.go", "\tr.placeFilter.Apply(response)\n", ""),
-			killers: by("./tests/virtual", "TestWaitersMoveFewBytes"),
-		},
-		{
 			name:    "promise-context-ends-late",
 			breaks:  "Context ends a fifth of the TTL before the lock expires",
 			changes: in("client/tenure.go", "t.ttl - t.ttl/5 - age", "t.ttl - age"),
-			killers: by("./tests/virtual", "TestPromises"),
-		},
-		{
-			name:    "promise-release-wakes-all",
-			breaks:  "a release wakes only the next waiter",
-			changes: in("client/lockqueue.go", "l.spec.name, l.token,", "l.spec.name, lockqueue.MinToken,"),
 			killers: by("./tests/virtual", "TestPromises"),
 		},
 		{
@@ -190,23 +142,147 @@ func promiseMutants() []*mutant {
 			changes: in("client/mirror.go", "\t\tdelete(items, e.Key)\n", ""),
 			killers: by("./tests/virtual", "TestPromises"),
 		},
+	}
+}
+
+// libraryMutants returns bugs in the locks, updates, mirrors, subscriptions and logins of the Go client.
+func libraryMutants() []*mutant {
+	return []*mutant{
 		{
-			name:    "promise-holders-use-up-watches-of-old-waiters",
-			breaks:  "lock waiters of release 0.4.0 still get watches",
-			changes: in("client/lockqueue.go", "protocol.Level5", "protocol.Level4"),
-			killers: by("./client", "TestHoldersLeaveWatchesToWaiters"),
+			name:    "lock-outlives-its-key",
+			breaks:  "the context of a lock ends before another caller can acquire the lock",
+			changes: in("client/tenure.go", "t.ttl - t.ttl/5 - age", "2*t.ttl - age"),
+			killers: by("./tests/virtual", "TestLocksUpdatesAndMirrors"),
 		},
 		{
-			name:    "promise-lock-needs-a-watch",
-			breaks:  "a lock is granted even if no watch can begin",
-			changes: in("client/watchstream.go", "s.watcher.spec.endsIfBusy && ", "false && "),
-			killers: by("./client", "TestCallersPollIfWatchesFail"),
+			name:    "update-repeats-applied-writes",
+			breaks:  "an Update whose response is lost takes effect once",
+			changes: in("client/update.go", "return outcome == Applied, nil", "return false, nil"),
+			killers: by("./tests/virtual", "TestLocksUpdatesAndMirrors"),
 		},
 		{
-			name:    "promise-slow-mirror-ages-without-bound",
-			breaks:  "the Age of a mirror that keeps up with the writes is bounded",
-			changes: in("shardkv/internal/watches/events.go", "w.horizon.readTime = w.horizon.targetTime", "_ = w.horizon.targetTime"),
-			killers: by("./shardkv/internal/watches", "TestTheLagOfAWatchThatStaysBehind"),
+			name:    "lock-context-trusts-its-timer",
+			breaks:  "a holder that was paused learns at once that it has lost the lock",
+			changes: in("client/tenure.go", "\tc.tenure.checkExpiry()\n\treturn c.Context.Err()", "\treturn c.Context.Err()"),
+			killers: by("./tests/virtual", "TestAPausedHolder"),
+		},
+		{
+			name:    "unlock-hides-a-loss",
+			breaks:  "Unlock reports that the lock was lost",
+			changes: in("client/lock.go", "l.keyWasMissing.Store(true)", "l.keyWasMissing.Store(false)"),
+			killers: by("./tests/virtual", "TestUnlockReportsALostLock"),
+		},
+		{
+			name:    "mirror-shows-half-a-shard",
+			breaks:  "a mirror replaces the keys of a shard in one step",
+			changes: in("client/mirror.go", "m.loading[e.Shard] = nil", "_ = e.Shard"),
+			killers: by("./tests/virtual", "TestAMirrorSurvivesAReset"),
+		},
+		{
+			name:    "subscription-hides-a-gap",
+			breaks:  "a subscriber is told when it may have missed messages",
+			changes: in("client/subscribe.go", "\t\ts.deliver(delivery{err: ErrMissed})\n", ""),
+			killers: by("./tests/virtual", "TestASubscriptionOutlastsItsNode"),
+		},
+		{
+			name:    "subscription-outlives-its-rights",
+			breaks:  "a change to a user applies to open subscriptions",
+			changes: in("internal/redis/pubsub/listener.go", "u == l.checkedUser", "l.checkedUser != nil"),
+			killers: by("./node", "TestALoginEndsWithItsPassword"),
+		},
+		{
+			name:    "former-leader-publishes-as-usual",
+			breaks:  "one client's messages stay in order when a leader comes back",
+			changes: in("shardkv/batch_publish.go", "if unsent.isLate {", "if false {"),
+			killers: by("./tests/virtual", "TestAFormerLeaderKeepsTheOrderOfMessages"),
+		},
+		{
+			name:    "late-message-has-a-new-time",
+			breaks:  "a former leader's message counts as older than those that have overtaken it",
+			changes: in("internal/redis/pubsub/hub.go", "if !m.FromLeader {", "if true {"),
+			killers: by("./tests/virtual", "TestAFormerLeaderKeepsTheOrderOfMessages"),
+		},
+		{
+			name:    "slow-leader-counts-as-former",
+			breaks:  "a slow commit loses no message",
+			changes: in("shardkv/batch_publish.go", "err != nil || term != b.commitBegan.Term", "term != 0"),
+			killers: by("./shardkv", "TestAMessageIsLateOnlyIfAnotherLeaderMayHaveAnswered"),
+		},
+		{
+			name:    "retry-overtakes-its-messages",
+			breaks:  "a retry is answered after the messages of its first attempt",
+			changes: in("shardkv/step.go", "isRecordedReply && c.program != nil", "isRecordedReply && false"),
+			killers: by("./shardkv", "TestARetryWaitsForTheMessagesOfTheFirstAttempt"),
+		},
+		{
+			name:    "first-denial-is-final",
+			breaks:  "a node with outdated users does not end a subscription",
+			changes: in("client/subscribe.go", "denial = err", "s.end(err)"),
+			killers: by("./tests/virtual", "TestADenialCountsOnlyIfNoNodeAccepts"),
+		},
+		{
+			name:    "login-takes-any-password",
+			breaks:  "logging in at the gRPC port needs the user's password",
+			changes: in("node/internal/guard/login.go", "!flagPasswords.Accepts(t, u, l.password)", "u == nil"),
+			killers: by("./node", "TestALoginDeterminesTheRights"),
+		},
+		{
+			name:    "login-accepts-user-without-password",
+			breaks:  "a restricted certificate cannot become a user that has no password",
+			changes: in("node/internal/guard/login.go", "g.options.HasTLS && u.NoPass", "false && u.NoPass"),
+			killers: by("./node", "TestALoginDeterminesTheRights"),
+		},
+	}
+}
+
+// partitionMutants returns bugs in package client/partition and its planner.
+func partitionMutants() []*mutant {
+	const pkg, planPkg = "./client/partition", "./internal/partitions/plan"
+	underFaults := func(output string) []killer {
+		return []killer{{pkg: "./tests/virtual", test: "TestPartitionsHaveOneWriter", wantOutput: output}}
+	}
+	return []*mutant{
+		{
+			name:    "partition-held-ignores-the-token",
+			breaks:  "after a holder's first write, no earlier holder's write takes effect",
+			changes: in("client/partition/partition.go", "client.VersionIs(p.set.FenceKey(p.id), p.token)", "client.Exists(p.set.FenceKey(p.id))"),
+			killers: underFaults("a late write took effect"),
+		},
+		{
+			name:    "partition-dead-worker-stays",
+			breaks:  "every partition gets an owner",
+			changes: in("client/partition/successor.go", "err == nil && holder.Token == 0", "err == nil && holder.Token == 0 && failures < 0"),
+			killers: underFaults("unequal shares"),
+		},
+		{
+			name:    "partition-late-claim-wins",
+			breaks:  "a former owner cannot overwrite the fence of a later one",
+			changes: in("client/partition/partition.go", "[]byte(worker), client.IfVersion(fence.Version))", "append(fence.Value, worker...))"),
+			killers: by(pkg, "TestALateClaimDoesNotFenceTheNextOwner"),
+		},
+		{
+			name:    "partition-claim-without-a-lease",
+			breaks:  "a worker that has lost its lease claims nothing",
+			changes: in("client/partition/partition.go", "tx.Require(p.lease.Held())", "tx.Require()"),
+			killers: by(pkg, "TestAClaimNeedsItsLease"),
+		},
+		{
+			name:    "partition-handed-over-during-work",
+			breaks:  "an orderly hand-over waits for the work on the partition",
+			changes: in("client/partition/holdings.go", "hs.byID[id] == nil || hs.byID[id].isOverdue", "hs.byID[id] == nil || hs.byID[id].deadline != nil"),
+			killers: by(pkg, "TestAHandOverWaitsForDo"),
+		},
+		{
+			name:    "partition-saved-during-calls",
+			breaks:  "OnClose runs after the last call",
+			changes: in("client/partition/holding.go", "		h.awaitWork(ctx, p)\n", ""),
+			killers: by(pkg, "TestOnCloseLosesNoWrite"),
+		},
+		{
+			name:    "partition-order-needs-no-confirmation",
+			breaks:  "a partition leaves a worker only when it is closed",
+			changes: in("internal/partitions/plan/step.go", "slices.Contains(reports[e.Name].Closed, o)", "len(reports[e.Name].Closed) > 0"),
+			killers: byRapid(planPkg, "TestAnyHistoryEndsWell"),
 		},
 	}
 }
