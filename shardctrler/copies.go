@@ -183,7 +183,7 @@ func (l *copyList) addSlowed(how, advice string, nodes []uint64) {
 	}
 	var names []string
 	for _, id := range nodes[:min(len(nodes), namedMax)] {
-		names = append(names, l.names.Sprintf("node %d", id))
+		names = append(names, l.names.Sprintf("node %d", phrase.Node(id)))
 	}
 	text := fmt.Sprintf("copies are %s on %s", how, strings.Join(names, ", "))
 	if len(nodes) > namedMax {

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/protocol/mapcodec"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -112,7 +113,7 @@ func transferLeadership(groups Groups, st GroupStatus, target raft.NodeID) (stri
 	}
 	i := slices.IndexFunc(st.Membership.Voters, func(m raft.Member) bool { return m.Node == target })
 	if i < 0 {
-		return "", topology.Stalef("node %d has no voting replica of group %d", target, st.Group)
+		return "", topology.Stalef("node %d has no voting replica of group %d", phrase.Node(target), st.Group)
 	}
 	if err := groups.Transfer(st.Group, st.Membership.Voters[i].Replica); err != nil {
 		return "", err

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/internal/protocol/waits"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -348,7 +349,7 @@ func (c *Controller) awaitedReports() (all []*flotillav1.Wait) {
 	c.mu.Unlock()
 	for _, id := range nodes {
 		if c.options.Alive(id) || !hasReplicas(c.maps.Current(), id) {
-			all = append(all, waits.New(namesInMap(c.maps.Current()).Sprintf("the first report of node %d", id)))
+			all = append(all, waits.New(namesInMap(c.maps.Current()).Sprintf("the first report of node %d", phrase.Node(id))))
 		}
 	}
 	return all

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -104,11 +105,11 @@ func planRecovery(s *topology.State, reports []*flotillav1.NodeReport, r *flotil
 	}
 	if chosen.GetDamaged() && len(chosen.GetVoters()) == 0 {
 		return nil, command, topology.Stalef("the replica on node %d cannot read the membership of group %d, "+
-			"so the group cannot continue from it: see \"flotilla group recover --help\"", chosen.GetNodeId(), command.Group)
+			"so the group cannot continue from it: see \"flotilla group recover --help\"", phrase.Node(chosen.GetNodeId()), command.Group)
 	}
 	if lacksOwnRecords(chosen, reports) {
 		return nil, command, topology.Stalef("the replica on node %d cannot read the group's own records, so group %d cannot continue "+
-			"from it: start a node with another replica, or see \"flotilla group recover --help\"", chosen.GetNodeId(), command.Group)
+			"from it: start a node with another replica, or see \"flotilla group recover --help\"", phrase.Node(chosen.GetNodeId()), command.Group)
 	}
 	command.Node, command.Replica = raft.NodeID(chosen.GetNodeId()), raft.ReplicaID(chosen.GetReplicaId())
 	recovery.Node = chosen.GetNodeId()
@@ -143,7 +144,7 @@ func checkRecoveryNeeded(remaining []*flotillav1.LocalReplica, c topology.Recove
 	canVote := make(map[uint64]bool)
 	for _, replica := range remaining {
 		if replica.GetLeads() {
-			return topology.Stalef("node %d leads group %d: %s", replica.GetNodeId(), c.Group, advice)
+			return topology.Stalef("node %d leads group %d: %s", phrase.Node(replica.GetNodeId()), c.Group, advice)
 		}
 		canVote[replica.GetReplicaId()] = !replica.GetSuspect()
 	}
@@ -184,7 +185,7 @@ func chooseReplica(remaining []*flotillav1.LocalReplica, c topology.RecoverGroup
 		i := slices.IndexFunc(remaining, func(l *flotillav1.LocalReplica) bool { return raft.NodeID(l.GetNodeId()) == c.Node })
 		if i < 0 {
 			return nil, topology.Stalef("node %d is down or has no replica of group %d: "+
-				"choose a node that \"flotilla group recover %d\" lists", c.Node, c.Group, c.Group)
+				"choose a node that \"flotilla group recover %d\" lists", phrase.Node(c.Node), c.Group, c.Group)
 		}
 		return remaining[i], nil
 	}
@@ -192,13 +193,13 @@ func chooseReplica(remaining []*flotillav1.LocalReplica, c topology.RecoverGroup
 	intact := slices.DeleteFunc(slices.Clone(remaining), (*flotillav1.LocalReplica).GetDamaged)
 	if len(intact) == 0 {
 		return nil, topology.Stalef("all remaining replicas of group %d are damaged, and the one on node %d has the latest log: "+
-			"choose a node with --from, first without --accept-loss", c.Group, best.GetNodeId())
+			"choose a node with --from, first without --accept-loss", c.Group, phrase.Node(best.GetNodeId()))
 	}
 	bestIntact := slices.MaxFunc(intact, compareLogs)
 	if compareLogs(bestIntact, best) < 0 {
 		return nil, topology.Stalef("the replica of group %d on node %d has damaged data, "+
 			"and the one on node %d may lack some of its writes: choose a node with --from, first without --accept-loss",
-			c.Group, best.GetNodeId(), bestIntact.GetNodeId())
+			c.Group, phrase.Node(best.GetNodeId()), phrase.Node(bestIntact.GetNodeId()))
 	}
 	return bestIntact, nil
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -57,7 +58,7 @@ func (c *Controller) checkRemoval(ctx context.Context, s *topology.State, observ
 		reports := receivedReports(c.collect(ctx, &liveMembersMap, &flotillav1.GetNodeReportRequest{ReplicaOf: uint64(g.ID)}))
 		if blockingNodes := blockingVoters(g, reports); len(blockingNodes) > 0 {
 			return topology.Stalef("group %d cannot elect a leader without node %d, because nodes %v have lost log entries: "+
-				"bring the node back. If it is permanently lost, run `flotilla group recover %d` first", g.ID, node, blockingNodes, g.ID)
+				"bring the node back. If it is permanently lost, run `flotilla group recover %d` first", g.ID, phrase.Node(node), blockingNodes, g.ID)
 		}
 	}
 	return nil

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -39,7 +40,7 @@ func goalFromWire(s *topology.State, r *flotillav1.ChangeClusterRequest) (topolo
 		nodes := convertIDs[raft.NodeID](change.DrainNodes.GetNodes())
 		slices.Sort(nodes)
 		if nodes = slices.Compact(nodes); len(nodes) > len(s.Nodes) {
-			return nil, topology.Invalidf("the order names %d nodes, and the cluster has %d", len(nodes), len(s.Nodes))
+			return nil, topology.Invalidf("the order names %s, and the cluster has %d", phrase.Count(len(nodes), "node"), len(s.Nodes))
 		}
 		command = DrainNodes{Nodes: nodes, Back: change.DrainNodes.GetBack()}
 	case *flotillav1.ChangeClusterRequest_MoveReplica:

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/mapcodec"
 	"github.com/flotilla-kv/flotilla/internal/protocol/waits"
@@ -508,7 +509,7 @@ func waitsOfNodes(m *shardmap.Map, reports []nodeResponse) (all []*flotillav1.Wa
 
 // fromNode prefixes a text with the node that has reported it.
 func fromNode(m *shardmap.Map, node raft.NodeID, text string) string {
-	return namesInMap(m).Sprintf("node %d: %s", node, text)
+	return namesInMap(m).Sprintf("node %d: %s", phrase.Node(node), text)
 }
 
 // shardStatuses returns the status of every shard. The group comes from the map, and the numbers from that group's

@@ -2,6 +2,7 @@ package routing
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"time"
 
@@ -130,7 +131,7 @@ func (r *Router) admitTransaction(now time.Time, c *Call) {
 }
 
 func noShardMessage(shard uint64, shardCount int) string {
-	return phrase.Sprintf("shard %d does not exist: there are %d shards, numbered from 0", shard, shardCount)
+	return fmt.Sprintf("shard %d does not exist: there are %s, numbered from 0", shard, phrase.Count(shardCount, "shard"))
 }
 
 // refuse ends a call whose request is invalid.

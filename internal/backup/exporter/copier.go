@@ -339,7 +339,7 @@ func (c *copier) compare(ctx context.Context) error {
 				want += fmt.Sprint(" to ", expectedMax[db])
 			}
 			return permanentErrorf("database %d of %s has %s, want %s: it may evict keys. Turn that off, and export again",
-				db, c.server.addr, phrase.Sprintf("%d keys", actual[db]), want)
+				db, c.server.addr, phrase.Count(actual[db], "key"), want)
 		}
 	}
 	return err

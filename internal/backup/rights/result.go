@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -99,7 +100,7 @@ func (r Result) Summary() string {
 	if len(r.source.Users) == 0 && !r.isEnforced && r.source.HasNodePassword {
 		return "Like the old one, this cluster needs a password or a certificate"
 	}
-	text := "This cluster has the old one's " + report.CountWithNoun(len(r.source.Users), "user")
+	text := "This cluster has the old one's " + phrase.Count(len(r.source.Users), "user")
 	if r.isEnforced {
 		text += ", and enforces rights"
 	}

@@ -1,10 +1,10 @@
-// Package phrase formats messages for people: it puts a count of 1 into the singular, and adds the names of nodes.
+// Package phrase formats counts and nodes in messages for people.
 //
-//	format          arguments   result
-//	%d nodes are    1           1 node is
-//	node %d         2           node 2 (n3)
-//	%d@%d           4, 2        4@n3, which is replica 4 at node 2
+//	Count(1, "shard")                        1 shard
+//	Plural(3, "node is", "nodes are")        3 nodes are
+//	New("node %d", Node(2)).Show(names)      node 2 (n3)
+//	New("4@%d", NodeName(2)).Show(names)     4@n3
 //
-// It changes only the format, which is ours. It never looks into a string among the arguments, so what a user has typed
-// stays as it is. To nest one message in another, pass it as a [Text].
+// A [Text] has two forms. String returns the form that the config group stores, which must be the same on all replicas
+// and in all releases, so it has no names. Show returns the form for people.
 package phrase

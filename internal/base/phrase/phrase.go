@@ -1,73 +1,67 @@
 package phrase
 
 import (
+	"cmp"
 	"fmt"
-	"regexp"
-	"strconv"
-	"strings"
+	"io"
+	"slices"
 )
+
+// Node is the ID of a node as an argument for %d. [Text.Show] adds the node's name.
+type Node uint64
+
+// NodeName is like [Node], but the name replaces the ID.
+type NodeName uint64
 
 // Names returns the name of a node, or "" if the node is unknown. A nil Names knows no node.
 type Names func(node uint64) string
-
-// Text is a message whose arguments are still separate from its words.
-type Text struct {
-	plain  string
-	format string
-	args   []any
-}
-
-// New returns a message. The format is that of package fmt, without widths from arguments.
-func New(format string, args ...any) Text {
-	return Text{plain: fmt.Sprintf(format, args...), format: format, args: args}
-}
-
-// Sprintf formats a message without the names of nodes.
-func Sprintf(format string, args ...any) string { return New(format, args...).Show(nil) }
 
 // Sprintf formats a message with the names of nodes.
 func (names Names) Sprintf(format string, args ...any) string {
 	return New(format, args...).Show(names)
 }
 
-// String returns the message exactly as package fmt formats it. The config group stores this form, because all releases
-// must store the same bytes.
-func (t Text) String() string { return t.plain }
+func (names Names) of(node uint64) string {
+	if names == nil {
+		return ""
+	}
+	return names(node)
+}
 
-// directive matches a verb of package fmt. Its groups are the flags, the index of the argument, and the letter.
-var directive = regexp.MustCompile(`%([-+# .\d]*)(?:\[(\d+)\])?([a-zA-Z%])`)
+// Text is a message whose arguments are still separate from its words.
+type Text struct {
+	stored string
+	format string
+	args   []any
+}
+
+// New returns a message with a format of package fmt. An argument may be another Text.
+func New(format string, args ...any) Text {
+	return Text{stored: fmt.Sprintf(format, args...), format: format, args: args}
+}
+
+// String returns the stored form of the message.
+func (t Text) String() string { return t.stored }
 
 // Show returns the message for people.
 func (t Text) Show(names Names) string {
-	var b strings.Builder
-	end, next := 0, 0
-	for _, span := range directive.FindAllStringSubmatchIndex(t.format, -1) {
-		b.WriteString(t.format[end:span[0]])
-		end = span[1]
-		flags, letter := t.format[span[2]:span[3]], t.format[span[6]:end]
-		if letter == "%" {
-			b.WriteByte('%')
-			continue
+	args := slices.Clone(t.args)
+	for i, arg := range args {
+		switch arg := arg.(type) {
+		case Text:
+			args[i] = arg.Show(names)
+		case Node:
+			if name := names.of(uint64(arg)); name != "" {
+				args[i] = verbatim(fmt.Sprintf("%d (%s)", arg, name))
+			}
+		case NodeName:
+			args[i] = verbatim(cmp.Or(names.of(uint64(arg)), fmt.Sprint(arg)))
 		}
-		if span[4] >= 0 {
-			index, _ := strconv.Atoi(t.format[span[4]:span[5]])
-			next = index - 1
-		}
-		if next < 0 || next >= len(t.args) {
-			return t.plain // It shows what is wrong with the format.
-		}
-		arg := t.args[next]
-		next++
-		if nested, ok := arg.(Text); ok {
-			arg = nested.Show(names)
-		}
-		value := fmt.Sprintf("%"+flags+letter, arg)
-		if letter == "d" || letter == "f" || letter == "g" {
-			var replacedBytes int
-			value, replacedBytes = names.showNumber(t.format[:span[0]], value, t.format[end:])
-			end += replacedBytes
-		}
-		b.WriteString(value)
 	}
-	return b.String() + t.format[end:]
+	return fmt.Sprintf(t.format, args...)
 }
+
+// verbatim is printed as it is, even by %d.
+type verbatim string
+
+func (v verbatim) Format(f fmt.State, _ rune) { io.WriteString(f, string(v)) }

@@ -51,29 +51,46 @@ func HasUsersText(kind string) bool {
 	return false
 }
 
-var (
-	// word matches a quoted string, which may be truncated, or a node with its name, or else any other word.
-	word = regexp.MustCompile(`"(?:[^"\\]|\\.)*"?|\b[Nn]ode \d+ \(\S+\)|[^\s"]+`)
-	// numbers matches a word that is a number or a member, apart from punctuation.
-	numbers = regexp.MustCompile(`^(\(?\d+|\d+@\d+(\(learner\))?(\(gone\))?)[),.:;]*$`)
-	number  = regexp.MustCompile(`0|[1-9]\d{0,17}`)
-)
+// shownPart matches the parts of a reason that are shown differently than they are stored. It also matches what looks
+// similar and stays as it is, so that nothing within is replaced.
+var shownPart = regexp.MustCompile(`"(?:[^"\\]|\\.)*"?` + // a quoted string, which may be truncated
+	`|\b[Nn]ode \d+ \(\S+\)` + // a node with its name
+	`|\b(?:group|shard|replica|move|config|decision|operation|to|\d+ of) 1 ` + // an ID, or a total
+	`|(\b[Nn]ode |(?:^| )\d+@)([1-9]\d{0,17})([),.:;]*(?: |$)|\(learner\)|\(gone\))` + // a node
+	`|((?:^| )\(?)1 ([a-z]+s)\b( (?:are|have|go|stay|keep|need)\b)?`) // a count of 1
 
-// Reason separates a stored reason into its words and its numbers again, so that it can be shown like a new message.
-// Quoted strings and the names of nodes stay as they are. See also HasUsersText.
+// singulars has the words that follow counts in stored reasons, which always use the plural.
+var singulars = map[string]string{
+	"cores": "core", "groups": "group", "moves": "move", "nodes": "node", "replicas": "replica", "shards": "shard", "users": "user",
+	"keys": "key", "records": "record", "requests": "request",
+	" are": " is", " have": " has", " go": " goes", " stay": " stays", " keep": " keeps", " need": " needs",
+}
+
+// Reason finds the nodes and counts in a stored reason, so that it can be shown like a new message. See also
+// HasUsersText.
 func Reason(stored string) phrase.Text {
-	var args []any
-	format := word.ReplaceAllStringFunc(stored, func(w string) string {
-		if !numbers.MatchString(w) {
-			return strings.ReplaceAll(w, "%", "%%")
+	var parts []any
+	rest := stored
+	for {
+		at := shownPart.FindStringSubmatchIndex(rest)
+		if at == nil {
+			return phrase.New(strings.Repeat("%v", len(parts)+1), append(parts, rest)...)
 		}
-		return number.ReplaceAllStringFunc(w, func(digits string) string {
-			n, _ := strconv.ParseUint(digits, 10, 64) // 18 digits always fit.
-			args = append(args, n)
-			return "%d"
-		})
-	})
-	return phrase.New(format, args...)
+		group := func(i int) string { return rest[max(0, at[2*i]):max(0, at[2*i+1])] }
+		switch link, noun, verb := group(1), group(5), group(6); {
+		case link != "":
+			id, _ := strconv.ParseUint(group(2), 10, 64) // 18 digits always fit.
+			var node any = phrase.Node(id)
+			if strings.HasSuffix(link, "@") {
+				node = phrase.NodeName(id)
+			}
+			parts, rest = append(parts, rest[:at[4]], node), rest[at[5]:]
+		case singulars[noun] != "":
+			parts, rest = append(parts, rest[:at[9]], phrase.StoredPlural(1, singulars[noun]+singulars[verb], noun+verb)), rest[at[1]:]
+		default:
+			parts, rest = append(parts, rest[:at[1]]), rest[at[1]:]
+		}
+	}
 }
 
 // WithoutOperation removes the ID of an operation from the start of an event's reason.

@@ -12,7 +12,8 @@ func TestReason(t *testing.T) {
 		"Node 2: its disk is 90 % full":               "Node 2 (n3): its disk is 90 % full",
 		"epoch 3: 1@1 4@2(learner) 5@9":               "epoch 3: 1@n1 4@n3(learner) 5@9",
 		"for 1 shards in 1 groups of 1 replicas":      "for 1 shard in 1 group of 1 replica",
-		"1 nodes are up (1 cores), and 1 copies wait": "1 node is up (1 core), and 1 copy waits",
+		"1 nodes are up (1 cores), and 1 shards stay": "1 node is up (1 core), and 1 shard stays",
+		"4@2 4@1(gone) 5@1: 100 % of node 1":          "4@n3 4@n1(gone) 5@n1: 100 % of node 1 (n1)",
 		`the zone "a \" 1 keys node 2 " has 1 keys`:   `the zone "a \" 1 keys node 2 " has 1 key`,
 		// These stay as they are.
 		"node 2 (n3) is down, and so is node 1 (4@2)": "",

@@ -61,7 +61,7 @@ func (c *Client) remakeOneByOne(ctx context.Context, shards []uint64) error {
 			return err
 		}
 	}
-	return errors.New(phrase.Sprintf("%d shards are still lost: run the command again", len(lost)))
+	return fmt.Errorf("%s still lost: run the command again", phrase.Plural(len(lost), "shard is", "shards are"))
 }
 
 // awaitRemakes waits for a while until the groups have carried out their orders, and returns the shards that are lost.

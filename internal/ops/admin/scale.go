@@ -11,11 +11,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/shardctrler"
-
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/nodename"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
 // Scaler scales a cluster down to the nodes Name-0 to Name-(KeepCount-1), as in a Kubernetes StatefulSet.
@@ -136,7 +136,7 @@ func (s *Scaler) empty(ctx context.Context, others []*flotillav1.Node, m *flotil
 					return fmt.Errorf("%w; node %s is still being drained: %w", err, n.Name, undoErr)
 				}
 			}
-			return fmt.Errorf("cannot keep only %s: %w", report.CountWithNoun(int(s.KeepCount), "node"), err)
+			return fmt.Errorf("cannot keep only %s: %w", phrase.Count(s.KeepCount, "node"), err)
 		}
 		if n.State == "up" {
 			draining = append(draining, n)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -148,7 +149,7 @@ func (p stopCheck) obstacleFor(g *flotillav1.GroupStatus) string {
 		// The learner could be promoted between this check and the stop.
 		return fmt.Sprintf("the new replica on %s may replace one that the majority needs", joinNames(joiningNodes))
 	case g.Id != uint64(raft.ConfigGroup) && wantedReplicas > 0 && voters > wantedReplicas && len(lostVoters) > (wantedReplicas-1)/2:
-		return fmt.Sprintf("it is shrinking to %s, and may keep the wrong ones: %s", CountWithNoun(wantedReplicas, "replica"), strings.Join(lostVoters, ", "))
+		return fmt.Sprintf("it is shrinking to %s, and may keep the wrong ones: %s", phrase.Count(wantedReplicas, "replica"), strings.Join(lostVoters, ", "))
 	}
 	if shrunk := p.shrunkConfigGroup(g); shrunk != nil {
 		if why := p.obstacleFor(shrunk); why != "" {

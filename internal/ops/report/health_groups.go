@@ -7,6 +7,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -41,7 +42,7 @@ func (j *judge) checkLeaders() {
 			c.Command = "flotilla config recover --help"
 		case lost:
 			c = j.add(Problem, concern.NoQuorum, "group %d has no leader and no quorum, so its %s cannot be used: start %s again, "+
-				"or %s", g.Id, CountWithNoun(int(g.Shards), "shard"), joinNames(j.unavailableVoters(g)), j.lastResort(g))
+				"or %s", g.Id, phrase.Count(g.Shards, "shard"), joinNames(j.unavailableVoters(g)), j.lastResort(g))
 			c.Command = fmt.Sprintf("flotilla group recover %d", g.Id)
 		case j.isEmpty(g):
 			continue
@@ -166,6 +167,6 @@ func (j *judge) checkStalledCopies() {
 	p := j.status.GetProgress()
 	if idle := milliseconds(p.GetIdleMs()); p.GetReplicasLeft() > 0 && idle >= stalledAfter {
 		j.add(Warning, concern.Stalled, "the copies of %s have made no progress for %s",
-			CountWithNoun(int(p.ReplicasLeft), "replica"), RoughDuration(idle)).Command = "flotilla events"
+			phrase.Count(p.ReplicasLeft, "replica"), RoughDuration(idle)).Command = "flotilla events"
 	}
 }

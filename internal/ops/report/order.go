@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/zones"
 )
 
@@ -26,7 +27,7 @@ func (o Order) LostTolerance(s *flotillav1.ClusterStatus) string {
 	failuresAfter, survivesZoneAfter := o.tolerance(s)
 	var losses []string
 	if failuresAfter < failures {
-		losses = append(losses, fmt.Sprintf("each group survives %s instead of %d", CountWithNoun(failuresAfter, "node failure"), failures))
+		losses = append(losses, fmt.Sprintf("each group survives %s instead of %d", phrase.Count(failuresAfter, "node failure"), failures))
 	}
 	if survivesZone && !survivesZoneAfter {
 		losses = append(losses, "the cluster no longer survives the loss of any one zone")

@@ -7,6 +7,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 )
 
 // After this time without progress, Progress.Text reports a pause or an idle copy instead of the remaining time.
@@ -42,7 +43,7 @@ func ProgressOf(s *flotillav1.ClusterStatus) *Progress {
 	if repairs == 0 {
 		return p
 	}
-	text := "repairing " + CountWithNoun(repairs, "damaged replica")
+	text := "repairing " + phrase.Count(repairs, "damaged replica")
 	if p == nil {
 		return &Progress{LeftMs: -1, RepairsLeft: uint64(repairs), Text: text}
 	}
@@ -96,10 +97,10 @@ func copyProgress(reported *flotillav1.CopyProgress, isPaused bool) *Progress {
 		p.Text += fmt.Sprintf(", %s/s, %s to go", bytesize.Text(p.BytesPerS), timeLeft(milliseconds(p.LeftMs)))
 	}
 	if p.SlowedNodes = reported.SlowedNodes; len(p.SlowedNodes) > 0 {
-		p.Text += "; slowed for clients on " + CountWithNoun(len(p.SlowedNodes), "node") + " (see the setting copy-min-rate)"
+		p.Text += "; slowed for clients on " + phrase.Count(len(p.SlowedNodes), "node") + " (see the setting copy-min-rate)"
 	}
 	if p.RateLimitedNodes = reported.RateLimitedNodes; len(p.RateLimitedNodes) > 0 {
-		p.Text += "; limited by copy-rate on " + CountWithNoun(len(p.RateLimitedNodes), "node")
+		p.Text += "; limited by copy-rate on " + phrase.Count(len(p.RateLimitedNodes), "node")
 	}
 	return p
 }

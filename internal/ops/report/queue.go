@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 )
 
 // StageName returns "running", "waiting" or "forecast". It returns "unknown" for a stage of a later release.
@@ -49,10 +50,10 @@ func QueueText(q *flotillav1.ListCopiesResponse) string {
 func copiesText(replicas, shards uint64) string {
 	var parts []string
 	if replicas > 0 {
-		parts = append(parts, CountWithNoun(int(replicas), "replica"))
+		parts = append(parts, phrase.Count(replicas, "replica"))
 	}
 	if shards > 0 {
-		parts = append(parts, CountWithNoun(int(shards), "shard"))
+		parts = append(parts, phrase.Count(shards, "shard"))
 	}
 	return strings.Join(parts, " and ")
 }

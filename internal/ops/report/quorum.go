@@ -49,8 +49,8 @@ func ConfigTrouble(s *flotillav1.ClusterStatus) (text string, noQuorum bool) {
 		if voters-len(down) > voters/2 {
 			return "the config group is electing a leader: try again in a few seconds", false
 		}
-		return phrase.Sprintf("the config group has no quorum: %d of its %d replicas cannot be reached, on %s. Start these nodes again. If they are lost for good, see flotilla config recover --help",
-			len(down), voters, joinNames(down)), true
+		return fmt.Sprintf("the config group has no quorum: %d of its %s cannot be reached, on %s. Start these nodes again. If they are lost for good, see flotilla config recover --help",
+			len(down), phrase.Count(voters, "replica"), joinNames(down)), true
 	}
 	return "", false
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/zones"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
@@ -283,14 +284,14 @@ func (c *statusIndex) remedy(g *flotillav1.GroupStatus, missingNodes int) string
 		return fmt.Sprintf("start %s again; a node in maintenance is not replaced", joinNames(slices.Concat(maintained, down)))
 	case missingNodes > 0 && len(down) > 0 && c.shrinksByRemoval(g):
 		return fmt.Sprintf("start %s again, or %s; `flotilla node remove` takes a node that is lost for good out of the group",
-			joinNames(down), CountWithNoun(missingNodes, "new node"))
+			joinNames(down), phrase.Count(missingNodes, "new node"))
 	case missingNodes > 0 && len(down) > 0:
-		return fmt.Sprintf("start %s again, or %s", joinNames(down), CountWithNoun(missingNodes, "new node"))
+		return fmt.Sprintf("start %s again, or %s", joinNames(down), phrase.Count(missingNodes, "new node"))
 	case missingNodes > 0 && len(draining) > 0:
 		return fmt.Sprintf("start %s, or undrain %s; a replica that has to move still serves, but is not counted",
-			CountWithNoun(missingNodes, "new node"), joinNames(draining))
+			phrase.Count(missingNodes, "new node"), joinNames(draining))
 	case missingNodes > 0:
-		return "start " + CountWithNoun(missingNodes, "new node")
+		return "start " + phrase.Count(missingNodes, "new node")
 	case len(down) > 0 && c.status.Replicas == fullReplicas && c.status.Level < protocol.Level8:
 		return fmt.Sprintf("start %s again; below feature level 8, a group with %d replicas cannot replace one", joinNames(down), fullReplicas)
 	case len(down) > 0 && !c.hasLeader[uint64(raft.ConfigGroup)]:
@@ -433,7 +434,7 @@ func (v Survival) Text(s *flotillav1.ClusterStatus) string {
 	case v.Failures > 0 && v.Zones > 1:
 		text += ", but not the loss of zone " + strings.Join(v.WeakZones, " or ")
 	case v.Failures == 0 && v.PlannedFailures == 0 && len(v.ShortGroups) == 0:
-		text += fmt.Sprintf(", because each group has %s", CountWithNoun(int(max(1, s.Replicas)), "replica"))
+		text += fmt.Sprintf(", because each group has %s", phrase.Count(int(max(1, s.Replicas)), "replica"))
 	}
 	separator := ": "
 	for _, short := range v.shortages(func(ShortGroup) string { return "" }) {
@@ -463,7 +464,7 @@ func (v Survival) Phrase() string {
 	case v.Failures == 0:
 		return "survives no node failure"
 	}
-	return "survives " + CountWithNoun(v.Failures, "more node failure")
+	return "survives " + phrase.Count(v.Failures, "more node failure")
 }
 
 // Problems lists the groups that lack copies, with a remedy. It omits groups without a majority, which Judge reports

@@ -47,14 +47,6 @@ func IsPrintable(text, allowed string) bool {
 	return true
 }
 
-// CountWithNoun returns a number with its noun, such as "1 shard" or "3 shards".
-func CountWithNoun(n int, noun string) string {
-	if n != 1 {
-		noun += "s"
-	}
-	return fmt.Sprintf("%d %s", n, noun)
-}
-
 // RoughDuration formats a duration coarsely, such as "3 min", so that the text rarely changes.
 func RoughDuration(d time.Duration) string {
 	switch {

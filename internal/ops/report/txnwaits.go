@@ -5,6 +5,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 )
 
 // txnWaitProblemAfter is how long a transaction must have waited to be a problem. It exceeds the second or two that a
@@ -23,7 +24,7 @@ func IsTxnProblem(w *flotillav1.TxnWait) bool { return LongestTxnWait(w) >= txnW
 // problem, it names the log to read.
 func TxnWaitText(s *flotillav1.ClusterStatus, w *flotillav1.TxnWait) string {
 	text := fmt.Sprintf("transactions waiting in group %d for group %d to decide: %d (longest %v, %s locked)",
-		w.Group, w.ForGroup, w.Count, LongestTxnWait(w).Truncate(time.Second), CountWithNoun(int(w.Keys), "key"))
+		w.Group, w.ForGroup, w.Count, LongestTxnWait(w).Truncate(time.Second), phrase.Count(w.Keys, "key"))
 	if w.Decided {
 		text = fmt.Sprintf("transactions waiting in group %d for group %d to apply them: %d (longest %v)",
 			w.Group, w.ForGroup, w.Count, LongestTxnWait(w).Truncate(time.Second))

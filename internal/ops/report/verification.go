@@ -9,6 +9,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
@@ -150,7 +151,7 @@ func VerifiedText(v *flotillav1.Verification, formatTime func(time.Time) string)
 		text += " (verify-every is off)"
 	}
 	if v.Found > 0 {
-		text += fmt.Sprintf("; so far %s of damage and %s", CountWithNoun(int(v.Found), "finding"), CountWithNoun(int(v.Repaired), "repair"))
+		text += fmt.Sprintf("; so far %s of damage and %s", phrase.Count(v.Found, "finding"), phrase.Count(v.Repaired, "repair"))
 	}
 	return text
 }
@@ -175,7 +176,7 @@ func RecentFindings(s *flotillav1.ClusterStatus, now time.Time) (lines []string)
 
 // BrokenText says that some large values lack a part.
 func BrokenText(count int) string {
-	return "a part is missing from " + CountWithNoun(count, "large value")
+	return "a part is missing from " + phrase.Count(count, "large value")
 }
 
 // BrokenKey is a large value that lacks a part.

@@ -6,6 +6,7 @@ import (
 	"unicode/utf8"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
@@ -71,7 +72,7 @@ type Gap struct {
 
 // String returns a sentence about the gap, without a full stop.
 func (g Gap) String() string {
-	text := report.CountWithNoun(len(g.Shards), "shard")
+	text := phrase.Count(len(g.Shards), "shard")
 	switch {
 	case len(g.Groups) == 1:
 		text += fmt.Sprintf(" of group %d", g.Groups[0])

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -112,7 +113,7 @@ func (r *Result) Summary() string {
 	}
 	parts := []string{"no damage found"}
 	if len(r.Damage) > 0 {
-		parts[0] = fmt.Sprintf("%s of damage, %d repaired", report.CountWithNoun(len(r.Damage), "finding"), repaired)
+		parts[0] = fmt.Sprintf("%s of damage, %d repaired", phrase.Count(len(r.Damage), "finding"), repaired)
 	} else if len(r.Lost)+len(r.Broken) > 0 {
 		parts[0] = "earlier damage is not repaired"
 	}
@@ -120,7 +121,7 @@ func (r *Result) Summary() string {
 		parts = append(parts, "not everything could be checked")
 	}
 	if len(r.Skipped) > 0 {
-		parts = append(parts, report.CountWithNoun(len(r.Skipped), "new replica")+" skipped")
+		parts = append(parts, phrase.Count(len(r.Skipped), "new replica")+" skipped")
 	}
 	return strings.Join(parts, "; ")
 }

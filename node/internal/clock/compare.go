@@ -111,7 +111,7 @@ func clockWarning(self raft.NodeID, readings []clockReading, names phrase.Names)
 		return ""
 	case len(readings) == 2:
 		other := readings[0].node + readings[1].node - self
-		return names.Sprintf("its clock and the clock of node %d differ by %s, and no third node is up to show which is wrong: check the time services of both", other, roundedText(gap))
+		return names.Sprintf("its clock and the clock of node %d differ by %s, and no third node is up to show which is wrong: check the time services of both", phrase.Node(other), roundedText(gap))
 	}
 	return fmt.Sprintf("half of the nodes' clocks are %s the others: check the time services of all nodes", describeOffset(gap))
 }

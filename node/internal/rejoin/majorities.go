@@ -1,7 +1,7 @@
 package rejoin
 
 import (
-	"errors"
+	"fmt"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/gossip"
@@ -30,7 +30,7 @@ func CheckMajorities(clusterID string, groups []*flotillav1.Group, members []gos
 			}
 		}
 		if aliveVoters <= voters/2 {
-			return errors.New(phrase.Sprintf("only %d of the %d replicas of group %d are up", aliveVoters, voters, g.GetId()))
+			return fmt.Errorf("only %d of the %s of group %d are up", aliveVoters, phrase.Count(voters, "replica"), g.GetId())
 		}
 	}
 	return nil

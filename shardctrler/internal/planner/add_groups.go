@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -11,12 +12,12 @@ func AddGroupsCommand(s *topology.State, observed topology.Observed, n int, conf
 	p := newPlanner(s, observed)
 	if want := int(s.Policy.Replicas); len(p.liveCandidates) < want {
 		if len(topology.MaintenancesOf(s)) > 0 {
-			return nil, topology.Stalef("%d nodes are up and not in maintenance, and a group needs %d", len(p.liveCandidates), want)
+			return nil, topology.Stalef("%s up and not in maintenance, and a group needs %d", phrase.Plural(len(p.liveCandidates), "node is", "nodes are"), want)
 		}
-		return nil, topology.Stalef("%d nodes are up, and a group needs %d: add nodes first", len(p.liveCandidates), want)
+		return nil, topology.Stalef("%s up, and a group needs %d: add nodes first", phrase.Plural(len(p.liveCandidates), "node is", "nodes are"), want)
 	}
 	if n <= 0 || n > topology.GroupsAddedMax {
-		return nil, topology.Invalidf("%d groups: want 1 to %d at once", n, topology.GroupsAddedMax)
+		return nil, topology.Invalidf("%s: want 1 to %d at once", phrase.Count(n, "group"), topology.GroupsAddedMax)
 	}
 	return topology.AddGroups{Groups: p.placeGroups(n), Config: config}, nil
 }

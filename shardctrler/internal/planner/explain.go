@@ -2,6 +2,7 @@ package planner
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -51,12 +52,12 @@ func (x *Explanation) addFact(format string, args ...any) {
 
 // pro adds a reason for the candidate.
 func (c *Candidate) pro(format string, args ...any) {
-	c.For = append(c.For, phrase.Sprintf(format, args...))
+	c.For = append(c.For, phrase.New(format, args...).Show(nil))
 }
 
 // con adds a reason against the candidate.
 func (c *Candidate) con(format string, args ...any) {
-	c.Against = append(c.Against, phrase.Sprintf(format, args...))
+	c.Against = append(c.Against, phrase.New(format, args...).Show(nil))
 }
 
 // addEvents adds the latest events of the subject.
@@ -77,7 +78,7 @@ func ExplainShard(s *topology.State, o topology.Observed, shard shardmap.ShardID
 	x := &Explanation{Subject: topology.SubjectShard(shard), names: topology.NamesIn(s)}
 	assignment := s.Shards[shard]
 	if len(s.Configs) == 0 {
-		x.addFact("no group serves it yet: groups are created when %d nodes are up", s.Policy.Replicas)
+		x.addFact("no group serves it yet: groups are created when %s up", phrase.Plural(s.Policy.Replicas, "node is", "nodes are"))
 		return x, nil
 	}
 	config := s.Config()
@@ -129,15 +130,15 @@ func ExplainShard(s *topology.State, o topology.Observed, shard shardmap.ShardID
 		case c.Chosen && known && assigningConfig.Expected.Group != 0:
 			c.pro("it had the lowest load when config %d balanced the loads", assigningConfig.Num)
 		case c.Chosen && n <= quota[g.ID]:
-			c.pro("it has %d shards, no more than its share of %d", n, quota[g.ID])
+			c.pro("it has %s, no more than its share of %d", phrase.Count(n, "shard"), quota[g.ID])
 		case c.Chosen:
-			c.pro("shards have not been rebalanced since it got this one; it has %d shards, and its share would be %d", n, quota[g.ID])
+			c.pro("shards have not been rebalanced since it got this one; it has %s, and its share would be %d", phrase.Count(n, "shard"), quota[g.ID])
 		case pinned:
 			c.con("the shard is pinned to group %d", assignedGroup)
 		case n >= quota[g.ID]:
-			c.con("it has %d shards, and its share is %d", n, quota[g.ID])
+			c.con("it has %s, and its share is %d", phrase.Count(n, "shard"), quota[g.ID])
 		default:
-			c.pro("it has %d shards, and its share would be %d", n, quota[g.ID])
+			c.pro("it has %s, and its share would be %d", phrase.Count(n, "shard"), quota[g.ID])
 			c.con("shards move only when groups are added or removed, when sizes differ clearly, or to relieve an overload")
 		}
 		x.Candidates = append(x.Candidates, c)
@@ -169,7 +170,7 @@ func (x *Explanation) addLoad(s *topology.State, p *planner, shard shardmap.Shar
 		}
 	}
 	groupLoad := servedLoad(s, observed)
-	x.addFact("its load is %s; the %d shards of group %d have %d together (1 is one operation or 4 KiB a second)", loadText(thisShard), len(s.ShardsOf(observed.ID)), observed.ID, groupLoad)
+	x.addFact("its load is %s; the %s of group %d have %d together (1 is one operation or 4 KiB a second)", loadText(thisShard), phrase.Count(len(s.ShardsOf(observed.ID)), "shard"), observed.ID, groupLoad)
 	// The costs of shards are reported from level 7 on.
 	if s.Has(protocol.Level7) {
 		x.addFact("its requests use %s of a core", fmt.Sprintf("%.1f %%", 100*float64(topology.CostOf(thisShard))/topology.Core))
@@ -195,21 +196,21 @@ func ExplainGroup(s *topology.State, o topology.Observed, id raft.GroupID) (*Exp
 		x.addFact("it is the config group: it has 3 replicas if there are 3 nodes, and 5 if there are 5")
 		want = len(g.Members)
 	}
-	x.addFact("its members (replica@node) are %s (membership epoch %d); it should have %d replicas", topology.MembersText(g.Members), g.Epoch, want)
+	x.addFact("its members (replica@node) are %s (membership epoch %d); it should have %s", topology.MembersText(g.Members), g.Epoch, phrase.Count(want, "replica"))
 	if use := p.groupUse(id); use.servedBytes > 0 {
-		x.addFact("its %d shards take about %s on each disk, of %s in the cluster", use.shardCount, bytesize.Text(use.servedBytes), bytesize.Text(p.bytes))
+		x.addFact("its %s about %s on each disk, of %s in the cluster", phrase.Plural(use.shardCount, "shard takes", "shards take"), bytesize.Text(use.servedBytes), bytesize.Text(p.bytes))
 	}
 	if g.Leaving {
-		x.addFact("it is being removed; it still has %d shards", len(s.ShardsOf(id)))
+		x.addFact("it is being removed; it still has %s", phrase.Count(len(s.ShardsOf(id)), "shard"))
 	}
 	observed, known := p.observedGroup(id)
 	switch {
 	case !known || observed.Leader == 0:
 		x.addFact("its leader is not known")
 	case g.Preferred == 0 || observed.Leader == g.Preferred:
-		x.addFact("node %d leads it", observed.Leader)
+		x.addFact("node %d leads it", phrase.Node(observed.Leader))
 	default:
-		x.addFact("node %d leads it; node %d is preferred, %s", observed.Leader, g.Preferred, p.takeoverText(g, observed))
+		x.addFact("node %d leads it; node %d is preferred, %s", phrase.Node(observed.Leader), phrase.Node(g.Preferred), p.takeoverText(g, observed))
 	}
 	x.addGroupRelief(p, id)
 	x.addDamage(p, observed)
@@ -273,9 +274,9 @@ func (view *clusterView) explainNode(g topology.Group, n topology.Node, replicas
 	case c.Chosen && zoneReplicas == 1:
 		c.pro("no other node in zone %q has a replica of the group", n.Zone)
 	case c.Chosen:
-		c.con("zone %q has %d replicas of the group", n.Zone, zoneReplicas)
+		c.con("zone %q has %s of the group", n.Zone, phrase.Count(zoneReplicas, "replica"))
 	case zoneReplicas > 0:
-		c.con("zone %q has %d replicas of the group", n.Zone, zoneReplicas)
+		c.con("zone %q has %s of the group", n.Zone, phrase.Count(zoneReplicas, "replica"))
 	default:
 		c.pro("zone %q has no replica of the group", n.Zone)
 	}
@@ -308,7 +309,7 @@ func (view *clusterView) explainNode(g topology.Group, n topology.Node, replicas
 func ExplainNode(s *topology.State, o topology.Observed, id raft.NodeID) (*Explanation, error) {
 	n, ok := topology.NodeOf(s, id)
 	if !ok {
-		return nil, topology.Invalidf("there is no node %d", id)
+		return nil, topology.Invalidf("there is no node %d", phrase.Node(id))
 	}
 	x := &Explanation{Subject: topology.SubjectNode(id), names: topology.NamesIn(s)}
 	p := newPlanner(s, o)
@@ -335,8 +336,8 @@ func ExplainNode(s *topology.State, o topology.Observed, id raft.NodeID) (*Expla
 	x.addFact("it has replicas of these groups: %s", listText(replicaGroups))
 	x.addFact("it leads these groups: %s; it is the preferred leader of: %s", listText(ledGroups), listText(preferredFor))
 	if use := p.nodeUse(id); use.capacity > 0 {
-		x.addFact("it stores %s, and has room for %s more until its disk is %.0f %% full; it has %.0f cores",
-			bytesize.Text(use.storedBytes), bytesize.Text(max(0, use.room())), 100*fillMax, use.cores)
+		x.addFact("it stores %s, and has room for %s more until its disk is %.0f %% full; it has %s",
+			bytesize.Text(use.storedBytes), bytesize.Text(max(0, use.room())), 100*fillMax, phrase.Count(math.RoundToEven(use.cores), "core"))
 	}
 	x.addNodeRelief(p, id)
 	if s.Policy.Paused {
@@ -378,10 +379,10 @@ func listText(items []string) string {
 func (x *Explanation) addPins(p topology.Placement) {
 	for _, pin := range p.Pins {
 		if pin.Pending {
-			x.addFact("an operator wants its replica on node %d to move to node %d", pin.From, pin.Node)
+			x.addFact("an operator wants its replica on node %d to move to node %d", phrase.Node(pin.From), phrase.Node(pin.Node))
 		} else if isPinned(p, pin.Node) {
 			x.addFact("an operator wants its replica on node %d instead of node %d: balancing leaves it there until `flotilla group unpin %d`",
-				pin.Node, pin.From, p.Group)
+				phrase.Node(pin.Node), phrase.Node(pin.From), p.Group)
 		}
 	}
 }

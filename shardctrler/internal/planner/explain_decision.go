@@ -154,12 +154,12 @@ func (x *Explanation) addInputs(inputs topology.Scene) {
 		}
 		nodes = append(nodes, text)
 	}
-	groups := phrase.Sprintf("%d groups", len(inputs.State.Groups))
+	groups := phrase.Count(len(inputs.State.Groups), "group")
 	if len(inputs.Observed.Nodes) > 0 {
 		groups += fmt.Sprintf(", %d of them with a report", len(inputs.Observed.Groups))
 	}
-	x.addFact("inputs: nodes %s; %s; config %d; %d moves and %d operations under way", strings.Join(nodes, ", "), groups,
-		inputs.State.Config().Num, len(inputs.State.MovingShards()), len(inputs.State.Operations))
+	x.addFact("inputs: nodes %s; %s; config %d; %s and %s under way", strings.Join(nodes, ", "), groups,
+		inputs.State.Config().Num, phrase.Count(len(inputs.State.MovingShards()), "move"), phrase.Count(len(inputs.State.Operations), "operation"))
 	var loads []string
 	for _, g := range inputs.Observed.Groups {
 		if g.Measured > 0 {
@@ -179,9 +179,9 @@ func OperationText(o topology.Operation) phrase.Text {
 	case topology.BeginMoves, topology.YieldMoves:
 		return phrase.New("%v", b)
 	case topology.SetNodeState:
-		return phrase.New("node %d is %v", b.Node, b.State)
+		return phrase.New("node %d is %v", phrase.Node(b.Node), b.State)
 	case topology.SetPreferred:
-		return phrase.New("preference of node %d as leader of group %d", b.Node, b.Group)
+		return phrase.New("preference of node %d as leader of group %d", phrase.Node(b.Node), b.Group)
 	case topology.DestroyGroup:
 		return phrase.New("removal of group %d", b.Group)
 	}
@@ -268,7 +268,7 @@ func (x *Explanation) addEffect(s *topology.State, inputs topology.Scene, d *top
 	}
 	for _, node := range emptied {
 		if replicas := topology.ReplicasAt(inputs.State, node); replicas > 0 {
-			x.addFact("expected: the %d replicas of node %d move to other nodes; %d are left", replicas, node, topology.ReplicasAt(s, node))
+			x.addFact("expected: the %s of node %d move to other nodes; %d are left", phrase.Count(replicas, "replica"), phrase.Node(node), topology.ReplicasAt(s, node))
 		}
 	}
 	stateAfter, _ := topology.Apply(inputs.State, inputs.State.Applied+1, d.Time, []topology.Command{order})
@@ -288,7 +288,7 @@ func (x *Explanation) addEffect(s *topology.State, inputs topology.Scene, d *top
 			arrived++
 		}
 	}
-	x.addFact("expected: config %d assigns %d shards to other groups; %d have arrived", stateAfter.Config().Num, len(targets), arrived)
+	x.addFact("expected: config %d assigns %s to other groups; %d have arrived", stateAfter.Config().Num, phrase.Count(len(targets), "shard"), arrived)
 	var decisions []string
 	for _, m := range s.Moves {
 		if text := fmt.Sprint(m.Decision); m.Decision > d.ID && targets[m.Shard] == m.To && !slices.Contains(decisions, text) {
@@ -420,7 +420,7 @@ func explainPlacement(state *topology.State, order topology.AddGroups) *Explanat
 	}
 	for _, n := range state.Nodes {
 		c := Candidate{ID: uint64(n.ID), Name: n.Name, Chosen: newReplicas[n.ID] > 0}
-		holdings := phrase.Sprintf("it had %d replicas, in zone %q", topology.ReplicasAt(state, n.ID), n.Zone)
+		holdings := fmt.Sprintf("it had %s, in zone %q", phrase.Count(topology.ReplicasAt(state, n.ID), "replica"), n.Zone)
 		switch {
 		case n.State == shardmap.NodeRemoved:
 			continue

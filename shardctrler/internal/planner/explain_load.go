@@ -3,6 +3,7 @@ package planner
 import (
 	"fmt"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
@@ -25,7 +26,7 @@ func (x *Explanation) addGroupRelief(p *planner, id raft.GroupID) {
 func (x *Explanation) addNodeRelief(p *planner, id raft.NodeID) {
 	if p.loads != nil && p.isLive(id) {
 		measured := topology.ProcessorsOf(p.observedNode(id)).Utilization()
-		x.addFact("node %d uses %s of its processors: %s", id, percentText(measured), p.reliefText(p.loads.node(id).bottleneck()))
+		x.addFact("node %d uses %s of its processors: %s", phrase.Node(id), percentText(measured), p.reliefText(p.loads.node(id).bottleneck()))
 	}
 }
 

@@ -2,6 +2,7 @@ package planner
 
 import (
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
@@ -15,7 +16,7 @@ func checkRoomForReplica(c topology.MoveReplica, s *topology.State, o topology.O
 	l := layoutOf(s, atLevel(o, s))
 	if bytes, room := l.bytesOf(g.ID), max(0, l.nodeUse(c.To).roomNow()); bytes > room {
 		return topology.Stalef("there is no room for a replica of group %d: it has %s, and node %d has room for %s",
-			g.ID, bytesize.Text(bytes), c.To, bytesize.Text(room))
+			g.ID, bytesize.Text(bytes), phrase.Node(c.To), bytesize.Text(room))
 	}
 	return nil
 }

@@ -124,7 +124,7 @@ func (l *lookout) checkNodes() {
 		switch isAlive := l.view.observedNode(n.ID).Alive; {
 		case n.State == shardmap.NodeRemoved:
 		case !isAlive && topology.MaintenancesOf(l.view.state).Has(n.ID):
-			l.add(ObstacleBlocked, "maintenance", "node %d is down for maintenance", n.ID)
+			l.add(ObstacleBlocked, "maintenance", "node %d is down for maintenance", phrase.Node(n.ID))
 		case n.State == shardmap.NodeDown && !isAlive:
 			if topology.ReplicasAt(l.view.state, n.ID) > 0 && l.view.keepsReplicas(n.ID) {
 				down = append(down, n.ID)
@@ -243,7 +243,7 @@ func (l *lookout) addWaiting(kind ObstacleKind, first Copy, n int) {
 	if n == 1 {
 		l.add(kind, cause, "a copy waits for %s", WaitOf(first))
 	} else {
-		l.add(kind, cause, "%d copies wait, the first for %s", n, WaitOf(first))
+		l.add(kind, cause, "%s, the first for %s", phrase.Plural(n, "copy waits", "copies wait"), WaitOf(first))
 	}
 }
 
@@ -470,8 +470,10 @@ const idsShownMax = 12
 // idsSubject formats ascending IDs as "node 4" or "nodes 4 7-9".
 func idsSubject[T ~uint64](noun string, ids []T) phrase.Text {
 	switch {
+	case len(ids) == 1 && noun == "node":
+		return phrase.New("node %d", phrase.Node(ids[0]))
 	case len(ids) == 1:
-		return phrase.New(noun+" %d", ids[0])
+		return phrase.New("%s %d", noun, ids[0])
 	case len(ids) > idsShownMax:
 		return phrase.New("%ss %s and %d more", noun, topology.IDsText(ids[:idsShownMax]), len(ids)-idsShownMax)
 	}

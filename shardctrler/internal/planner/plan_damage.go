@@ -3,6 +3,7 @@ package planner
 import (
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -65,7 +66,7 @@ func CheckLastIntactCopy(s *topology.State, o topology.Observed, node raft.NodeI
 		intactElsewhere := func(m topology.ObservedMember) bool { return m.Node != node && !m.Damaged && s.IsUp(m.Node) }
 		if hasDamage(observed) && slices.ContainsFunc(voters, onNode) && !slices.ContainsFunc(voters, intactElsewhere) {
 			return topology.Stalef("node %d may have the last readable copy of data of group %d, whose other replicas are damaged: "+
-				"bring the node back, or wait until one of them is repaired. If it is permanently lost, add --accept-loss", node, observed.ID)
+				"bring the node back, or wait until one of them is repaired. If it is permanently lost, add --accept-loss", phrase.Node(node), observed.ID)
 		}
 	}
 	return nil
@@ -95,10 +96,10 @@ func (x *Explanation) addDamage(p *planner, observed topology.ObservedGroup) {
 	for _, m := range observed.Members {
 		switch {
 		case m.Damaged && lacksIntact:
-			x.addFact("its replica on node %d is damaged", m.Node)
+			x.addFact("its replica on node %d is damaged", phrase.Node(m.Node))
 		case m.Damaged:
 			x.addFact("its replica on node %d is damaged: it is given no leadership, and moves to another node if no repair begins within %v",
-				m.Node, topology.ReplaceAfter(p.state.Policy))
+				phrase.Node(m.Node), topology.ReplaceAfter(p.state.Policy))
 		}
 	}
 	if lacksIntact {

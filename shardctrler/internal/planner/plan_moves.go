@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -38,7 +39,7 @@ func (p *planner) startMove(shard shardmap.ShardID, from, to raft.GroupID) {
 
 func (p *planner) warnOfDamagedShards(shards int) {
 	if shards > 0 {
-		p.warn("%d shards cannot move, because their old or new group has no whole replica", shards)
+		p.warn("%s cannot move, because their old or new group has no whole replica", phrase.Count(shards, "shard"))
 	}
 }
 
@@ -46,8 +47,8 @@ func (p *planner) warnOfDamagedShards(shards int) {
 // while other shards are moving or have just moved.
 func (p *planner) warnOfFullDisks(shards int, bytes int64) {
 	if shards > 0 && p.observed.Quiet >= topology.LoadSettleTime {
-		p.warn("%d shards with %s cannot move, because a disk would be more than %.0f %% full: add nodes, enlarge disks or delete data",
-			shards, bytesize.Text(bytes), 100*fillMax)
+		p.warn("%s with %s cannot move, because a disk would be more than %.0f %% full: add nodes, enlarge disks or delete data",
+			phrase.Count(shards, "shard"), bytesize.Text(bytes), 100*fillMax)
 	}
 }
 

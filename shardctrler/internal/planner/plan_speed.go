@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -78,5 +79,5 @@ func (x *Explanation) addSpeed(p *planner, id raft.NodeID) {
 	}
 	best := slices.MinFunc(st.Rivals, compareReaches)
 	x.addFact("it now reaches a majority in %v to %v, and usually in %v; the fastest other voter is node %d, with %v to %v",
-		topology.RoundTime(st.Own.Base), topology.RoundTime(st.Own.Peak), topology.RoundTime(st.Own.Usual), best.Node, topology.RoundTime(best.Base), topology.RoundTime(best.Peak))
+		topology.RoundTime(st.Own.Base), topology.RoundTime(st.Own.Peak), topology.RoundTime(st.Own.Usual), phrase.Node(best.Node), topology.RoundTime(best.Base), topology.RoundTime(best.Peak))
 }

@@ -96,7 +96,7 @@ func (l *layout) holdingsText(id raft.NodeID) phrase.Text {
 	if n.isOverfull() {
 		text += ", which is too full"
 	}
-	return phrase.New("%d replicas%s", n.replicaCount, text)
+	return phrase.New("%s%s", phrase.StoredCount(n.replicaCount, "replica"), text)
 }
 
 // sizeText gives the size of a group in parentheses, if it is known.

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -135,7 +134,7 @@ func (view *clusterView) hasRoom(node raft.NodeID, group raft.GroupID) bool {
 }
 
 func (p *planner) warn(format string, args ...any) {
-	p.notes.Warnings = append(p.notes.Warnings, phrase.Sprintf(format, args...))
+	p.notes.Warnings = append(p.notes.Warnings, fmt.Sprintf(format, args...))
 }
 
 func (p *planner) advise(format string, args ...any) {

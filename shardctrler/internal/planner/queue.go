@@ -173,22 +173,22 @@ func WaitOf(c Copy) phrase.Text {
 	case WaitsForCancellation:
 		return phrase.New("the end of the cancellation")
 	case WaitsForRepair:
-		return phrase.New("a repair that uses node %d", c.WaitNode)
+		return phrase.New("a repair that uses node %d", phrase.Node(c.WaitNode))
 	case WaitsForNodeLimit:
 		if c.Kind == ShardCopy {
-			return phrase.New("its turn: the groups of node %d have as many moves in this direction as its pace allows", c.WaitNode)
+			return phrase.New("its turn: the groups of node %d have as many moves in this direction as its pace allows", phrase.Node(c.WaitNode))
 		}
-		return phrase.New("its turn: node %d receives %d replicas", c.WaitNode, incomingMax)
+		return phrase.New("its turn: node %d receives %d replicas", phrase.Node(c.WaitNode), incomingMax)
 	case WaitsForGroupLimit:
 		return phrase.New("its turn: group %d has %d moves in this direction", c.WaitGroup, topology.MovesPerGroup)
 	case WaitsForClusterLimit:
 		return phrase.New("its turn: the cluster runs as many copies as it may")
 	case WaitsForDisk:
-		return topology.Choose(c.WaitNode == 0, phrase.New("free disk space on any node"), phrase.New("free disk space on node %d", c.WaitNode))
+		return topology.Choose(c.WaitNode == 0, phrase.New("free disk space on any node"), phrase.New("free disk space on node %d", phrase.Node(c.WaitNode)))
 	case WaitsForNode:
-		return topology.Choose(c.WaitNode == 0, phrase.New("a node that can take the replica"), phrase.New("node %d to respond", c.WaitNode))
+		return topology.Choose(c.WaitNode == 0, phrase.New("a node that can take the replica"), phrase.New("node %d to respond", phrase.Node(c.WaitNode)))
 	case WaitsForMaintenance:
-		return phrase.New("the end of the maintenance of node %d", c.WaitNode)
+		return phrase.New("the end of the maintenance of node %d", phrase.Node(c.WaitNode))
 	case WaitsForMajority:
 		return phrase.New("a majority of group %d", c.WaitGroup)
 	case WaitsForChange:

@@ -2,6 +2,7 @@ package planner
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"time"
 
@@ -67,7 +68,7 @@ func paybackTime(bytes int64) time.Duration {
 }
 
 func (r shardRelief) text() string {
-	return phrase.Sprintf("a move of %d shards with %s takes it from %s to %s", len(r.moves), bytesize.Text(r.bytes), percentText(r.before), percentText(r.after))
+	return fmt.Sprintf("a move of %s with %s takes it from %s to %s", phrase.Count(len(r.moves), "shard"), bytesize.Text(r.bytes), percentText(r.before), percentText(r.after))
 }
 
 // reliefSearch finds the shards that relieve bottlenecks with the fewest bytes.

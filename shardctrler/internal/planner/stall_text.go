@@ -76,9 +76,9 @@ func stallWarning(alike []Stall) phrase.Text {
 // namedNodes lists nodes so that each is shown with its name. There must be at least one.
 func namedNodes(nodes []raft.NodeID) phrase.Text {
 	const shownMax = 5
-	list := phrase.New("node %d", nodes[0])
+	list := phrase.New("node %d", phrase.Node(nodes[0]))
 	for _, id := range nodes[1:min(len(nodes), shownMax)] {
-		list = phrase.New("%s, node %d", list, id)
+		list = phrase.New("%s, node %d", list, phrase.Node(id))
 	}
 	if len(nodes) > shownMax {
 		return phrase.New("%s and %d more", list, len(nodes)-shownMax)

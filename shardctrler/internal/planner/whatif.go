@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -110,7 +111,7 @@ func Foresee(checkCanceled func() error, s *topology.State, o topology.Observed,
 	for _, id := range w.Lose {
 		i := slices.IndexFunc(f.observed.Nodes, func(n topology.ObservedNode) bool { return n.ID == id })
 		if n, ok := topology.NodeOf(s, id); !ok || n.State == shardmap.NodeRemoved || i < 0 {
-			return Foresight{}, topology.Invalidf("there is no node %d", id)
+			return Foresight{}, topology.Invalidf("there is no node %d", phrase.Node(id))
 		}
 		f.observed.Nodes[i] = topology.ObservedNode{ID: id, Silent: topology.ReplaceAfter(s.Policy) + topology.DownAfter}
 		if topology.MaintenancesOf(s).Has(id) {

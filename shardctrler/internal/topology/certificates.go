@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
@@ -130,7 +131,7 @@ func (c NameCertificates) applyTo(d *draft) error {
 		return Stalef("the names of certificates need feature level 9")
 	}
 	if n, exists := NodeOf(&d.State, c.Node); !exists || n.State == shardmap.NodeRemoved {
-		return Invalidf("there is no node %d", c.Node)
+		return Invalidf("there is no node %d", phrase.Node(c.Node))
 	}
 	if err := CheckCertificateNames(&d.State, c.Names); err != nil {
 		return err

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -54,7 +55,7 @@ func (d *draft) checkCreate(c CreateGroups) error {
 		return Stalef("the first groups exist already")
 	}
 	if uint64(len(c.Groups)) != d.Policy.Groups || len(c.Owners) != len(d.Shards) || len(c.Groups) >= GroupsMax {
-		return Invalidf("%d groups for %d shards: the policy is %d for %d", len(c.Groups), len(c.Owners), d.Policy.Groups, len(d.Shards))
+		return Invalidf("%s for %s: the policy is %d for %d", phrase.StoredCount(len(c.Groups), "group"), phrase.StoredCount(len(c.Owners), "shard"), d.Policy.Groups, len(d.Shards))
 	}
 	for _, g := range c.Groups {
 		if err := d.checkNewGroup(g); err != nil {
@@ -71,21 +72,21 @@ func (d *draft) checkCreate(c CreateGroups) error {
 
 func (s *State) checkNewGroup(g NewGroup) error {
 	if uint64(len(g.Nodes)) != s.Policy.Replicas {
-		return Invalidf("a group of %d replicas: the policy is %d", len(g.Nodes), s.Policy.Replicas)
+		return Invalidf("a group of %s: the policy is %d", phrase.StoredCount(len(g.Nodes), "replica"), s.Policy.Replicas)
 	}
 	if g.Preferred != 0 && !slices.Contains(g.Nodes, g.Preferred) {
-		return Invalidf("node %d cannot lead a group of nodes %v", g.Preferred, g.Nodes)
+		return Invalidf("node %d cannot lead a group of nodes %v", phrase.Node(g.Preferred), g.Nodes)
 	}
 	for i, id := range g.Nodes {
 		n, ok := NodeOf(s, id)
 		if !ok || n.State != shardmap.NodeUp {
-			return Stalef("node %d is not up any more", id)
+			return Stalef("node %d is not up any more", phrase.Node(id))
 		}
 		if err := s.maintenances.checkTarget(id); err != nil {
 			return err
 		}
 		if slices.Contains(g.Nodes[:i], id) {
-			return Invalidf("node %d twice in one group", id)
+			return Invalidf("node %d twice in one group", phrase.Node(id))
 		}
 	}
 	return nil
@@ -111,10 +112,10 @@ func (d *draft) addGroups(c AddGroups) (Added, error) {
 		return Added{}, Stalef("the request was made for config %d, and the cluster is at config %d: the groups may exist already, see `flotilla group list`", c.Config, current)
 	}
 	if len(c.Groups) == 0 || len(c.Groups) > GroupsAddedMax {
-		return Added{}, Invalidf("%d groups: want 1 to %d at once", len(c.Groups), GroupsAddedMax)
+		return Added{}, Invalidf("%s: want 1 to %d at once", phrase.StoredCount(len(c.Groups), "group"), GroupsAddedMax)
 	}
 	if serving := len(ServingGroups(&d.State)); serving+len(c.Groups) > len(d.Shards) || len(d.Groups)+len(c.Groups) > GroupsMax {
-		return Added{}, Invalidf("%d groups and %d more are too many for %d shards", serving, len(c.Groups), len(d.Shards))
+		return Added{}, Invalidf("%s and %d more are too many for %s", phrase.StoredCount(serving, "group"), len(c.Groups), phrase.StoredCount(len(d.Shards), "shard"))
 	}
 	for _, g := range c.Groups {
 		if err := d.checkNewGroup(g); err != nil {
@@ -194,7 +195,7 @@ func (d *draft) destroyGroup(o Operation, b DestroyGroup) error {
 		return Stalef("group %d is not being removed", b.Group)
 	}
 	if n := len(d.ShardsOf(b.Group)); n > 0 {
-		return Stalef("group %d has %d shards", b.Group, n)
+		return Stalef("group %d has %s", b.Group, phrase.StoredCount(n, "shard"))
 	}
 	for _, m := range d.Moves {
 		if m.Active() && (m.From == b.Group || m.To == b.Group) {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -90,7 +91,7 @@ func (c MaintainNode) Check(s *State, o Observed) error {
 	case !s.Has(protocol.Level7):
 		return ErrMaintenanceNeedsLevel7
 	case !known || n.State == shardmap.NodeRemoved:
-		return Invalidf("there is no node %d", c.Node)
+		return Invalidf("there is no node %d", phrase.Node(c.Node))
 	case c.End && c.For != 0:
 		return Invalidf("the end of a maintenance takes no duration")
 	case c.End:

@@ -30,7 +30,7 @@ func (q QuorumCheck) checkStop(node raft.NodeID) error {
 	for _, g := range groups {
 		isLost := func(m shardmap.Member) bool { return m.Node == node || q.WhyLost(g.ID, m) != "" }
 		if hasVoter(g, node) && spareVoters(g.Members, isLost) < 0 {
-			return Stalef("node %d cannot stop safely: group %d would have no majority, because %s", node, g.ID, q.whyNeeded(g, node))
+			return Stalef("node %d cannot stop safely: group %d would have no majority, because %s", phrase.Node(node), g.ID, q.whyNeeded(g, node))
 		}
 	}
 	if len(q.Observed.Nodes) == 0 {
@@ -46,9 +46,9 @@ func (q QuorumCheck) checkReports(node raft.NodeID) error {
 		switch observed, isReported := ObservedGroupOf(&q.Observed, g.ID); {
 		case !HasMember(g, node):
 		case !isReported:
-			return Stalef("node %d cannot stop safely: no leader has reported group %d; try again", node, g.ID)
+			return Stalef("node %d cannot stop safely: no leader has reported group %d; try again", phrase.Node(node), g.ID)
 		case observed.Joint || observed.Epoch != g.Epoch:
-			return Stalef("node %d cannot stop safely: group %d is changing its members; try again", node, g.ID)
+			return Stalef("node %d cannot stop safely: group %d is changing its members; try again", phrase.Node(node), g.ID)
 		}
 	}
 	return nil
@@ -57,7 +57,7 @@ func (q QuorumCheck) checkReports(node raft.NodeID) error {
 func (q QuorumCheck) whyNeeded(g Group, node raft.NodeID) phrase.Text {
 	for _, m := range g.Members {
 		if why := q.WhyLost(g.ID, m); why != "" && !m.Learner && m.Node != node {
-			return phrase.New("node %d %s", m.Node, why)
+			return phrase.New("node %d %s", phrase.Node(m.Node), why)
 		}
 	}
 	return phrase.New("it has fewer than 3 voting replicas")
@@ -89,7 +89,7 @@ func (all Maintenances) HasMember(m shardmap.Member) bool { return all.Has(m.Nod
 // checkTarget refuses a node in maintenance as the target of a replica or a leadership.
 func (all Maintenances) checkTarget(node raft.NodeID) error {
 	if m, found := Find(all, node); found {
-		return Stalef("node %d is %s, and takes no replicas or leaderships", node, m.Text())
+		return Stalef("node %d is %s, and takes no replicas or leaderships", phrase.Node(node), m.Text())
 	}
 	return nil
 }

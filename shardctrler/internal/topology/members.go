@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -59,10 +60,10 @@ func (d *draft) prefer(c Prefer) error {
 		return Stalef("group %d does not exist", c.Group)
 	}
 	if !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == c.Node && !m.Learner }) {
-		return Invalidf("node %d has no voting replica of group %d; the members (replica@node) are %s", c.Node, c.Group, MembersText(g.Members))
+		return Invalidf("node %d has no voting replica of group %d; the members (replica@node) are %s", phrase.Node(c.Node), c.Group, MembersText(g.Members))
 	}
 	if n, _ := NodeOf(&d.State, c.Node); n.State != shardmap.NodeUp {
-		return Stalef("node %d cannot lead group %d: it is %v", c.Node, c.Group, n.State)
+		return Stalef("node %d cannot lead group %d: it is %v", phrase.Node(c.Node), c.Group, n.State)
 	}
 	if err := d.maintenances.checkTarget(c.Node); err != nil {
 		return err
@@ -84,7 +85,7 @@ func (d *draft) commitTransfer(o Operation, t TransferLeader) error {
 		return Stalef("group %d is not at epoch %d any more", t.Group, t.Epoch)
 	}
 	if !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == t.To && !m.Learner }) {
-		return Stalef("node %d has no voting replica of group %d", t.To, t.Group)
+		return Stalef("node %d has no voting replica of group %d", phrase.Node(t.To), t.Group)
 	}
 	if err := d.maintenances.checkTarget(t.To); err != nil {
 		return err
@@ -166,20 +167,20 @@ func (d *draft) checkMembers(g Group, members []shardmap.Member) error {
 		n, ok := NodeOf(&d.State, m.Node)
 		cannotJoin := m.Replica == 0 && n.State != shardmap.NodeUp
 		if !ok || cannotJoin {
-			return Stalef("node %d takes no replicas: it is %v", m.Node, n.State)
+			return Stalef("node %d takes no replicas: it is %v", phrase.Node(m.Node), n.State)
 		}
 		if slices.ContainsFunc(members[:i], func(o shardmap.Member) bool { return o.Node == m.Node }) {
-			return Invalidf("node %d twice in group %d", m.Node, g.ID)
+			return Invalidf("node %d twice in group %d", phrase.Node(m.Node), g.ID)
 		}
 		if m.Replica == 0 && !m.Learner {
-			return Invalidf("the new replica at node %d must learn before it votes", m.Node)
+			return Invalidf("the new replica at node %d must learn before it votes", phrase.Node(m.Node))
 		}
 		isSameReplica := func(o shardmap.Member) bool { return o.Replica == m.Replica && o.Node == m.Node }
 		if m.Replica != 0 && !slices.ContainsFunc(g.Members, isSameReplica) {
-			return Stalef("group %d has no replica %d at node %d", g.ID, m.Replica, m.Node)
+			return Stalef("group %d has no replica %d at node %d", g.ID, m.Replica, phrase.Node(m.Node))
 		}
 		if m.Replica == 0 && slices.ContainsFunc(g.Members, func(o shardmap.Member) bool { return o.Node == m.Node }) {
-			return Stalef("node %d has a replica of group %d", m.Node, g.ID)
+			return Stalef("node %d has a replica of group %d", phrase.Node(m.Node), g.ID)
 		}
 		if !m.Learner {
 			voters++
@@ -208,7 +209,7 @@ func SameMembers(a, b []shardmap.Member) bool {
 func (d *draft) setPreferred(o Operation, b SetPreferred) error {
 	g, ok := d.Group(b.Group)
 	if !ok || !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == b.Node && !m.Learner }) {
-		return Stalef("node %d has no voting replica of group %d", b.Node, b.Group)
+		return Stalef("node %d has no voting replica of group %d", phrase.Node(b.Node), b.Group)
 	}
 	g.Preferred = b.Node
 	d.putGroup(g)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -55,11 +56,11 @@ func (c Init) Check() error {
 		return Invalidf("%v", err)
 	}
 	if c.Replicas == 0 || c.Replicas > ReplicasMax {
-		return Invalidf("%d replicas: want 1 to %d", c.Replicas, ReplicasMax)
+		return Invalidf("%s: want 1 to %d", phrase.StoredCount(c.Replicas, "replica"), ReplicasMax)
 	}
 	// GroupsMax includes the config group.
 	if limit := min(c.Shards, GroupsMax-1); c.Groups == 0 || c.Groups > limit {
-		return Invalidf("%d groups for %d shards: want 1 to %d", c.Groups, c.Shards, limit)
+		return Invalidf("%s for %s: want 1 to %d", phrase.StoredCount(c.Groups, "group"), phrase.StoredCount(c.Shards, "shard"), limit)
 	}
 	if err := c.Protection.check(new(State)); err != nil {
 		return err
@@ -199,7 +200,7 @@ func (d *draft) setNodeState(o Operation, c SetNodeState) error {
 	goesDown := ok && c.State == shardmap.NodeDown && (n.State == shardmap.NodeUp || n.State == shardmap.NodeDraining)
 	comesUp := ok && c.State == shardmap.NodeUp && n.State == shardmap.NodeDown
 	if !goesDown && !comesUp {
-		return Stalef("node %d cannot become %v: it is %v", c.Node, c.State, n.State)
+		return Stalef("node %d cannot become %v: it is %v", phrase.Node(c.Node), c.State, n.State)
 	}
 	n.State, n.Since = c.State, d.Time
 	if comesUp && n.Drain {
@@ -219,14 +220,14 @@ func (d *draft) drainNode(c DrainNode) error {
 	n, ok := NodeOf(&d.State, c.Node)
 	switch {
 	case !ok || n.State == shardmap.NodeRemoved:
-		return Invalidf("there is no node %d", c.Node)
+		return Invalidf("there is no node %d", phrase.Node(c.Node))
 	case c.Back && !n.Drain:
-		return Invalidf("node %d is not being drained: it is %v", c.Node, n.State)
+		return Invalidf("node %d is not being drained: it is %v", phrase.Node(c.Node), n.State)
 	case !c.Back && n.Drain:
 		// This is a retry. The first response may have been lost.
 		return nil
 	case !c.Back && n.State == shardmap.NodeDown:
-		return Stalef("node %d is down and cannot be drained. If it is lost for good, remove it with `flotilla node remove %s`", c.Node, n.Name)
+		return Stalef("node %d is down and cannot be drained. If it is lost for good, remove it with `flotilla node remove %s`", phrase.Node(c.Node), n.Name)
 	}
 	if !c.Back {
 		if err := asMany.checkOthers(&d.State); err != nil {
@@ -266,17 +267,17 @@ func (d *draft) removeNode(c RemoveNode) error {
 	n, ok := NodeOf(&d.State, c.Node)
 	switch {
 	case !ok:
-		return Invalidf("there is no node %d", c.Node)
+		return Invalidf("there is no node %d", phrase.Node(c.Node))
 	case n.State == shardmap.NodeRemoved:
 		// This is a retry. The first attempt may have gone through the removed node, which has stopped.
 		return nil
 	}
 	replicas := ReplicasAt(&d.State, n.ID)
 	if replicas > 0 && n.State == shardmap.NodeDraining {
-		return Stalef("node %d is being drained and still has %d replicas: remove it when `flotilla node list` shows none", n.ID, replicas)
+		return Stalef("node %d is being drained and still has %s: remove it when `flotilla node list` shows none", phrase.Node(n.ID), phrase.StoredCount(replicas, "replica"))
 	}
 	if replicas > 0 && n.State != shardmap.NodeDown {
-		return Stalef("node %d is %v and has %d replicas: drain it first with `flotilla node drain %s`", n.ID, n.State, replicas, n.Name)
+		return Stalef("node %d is %v and has %s: drain it first with `flotilla node drain %s`", phrase.Node(n.ID), n.State, phrase.StoredCount(replicas, "replica"), n.Name)
 	}
 	if replicas > 0 {
 		if err := d.checkQuorumsWithout(n); err != nil {
@@ -318,7 +319,7 @@ func (d *draft) checkQuorumsWithout(n Node) error {
 			}
 		}
 		if isVoter && votersUp <= voters/2 && !(g.Leaving && len(d.ShardsOf(g.ID)) == 0) {
-			return Stalef("group %d would have no majority: %d of its %d voters are up without node %d. Bring back this node or another one of the group first", g.ID, votersUp, voters, n.ID)
+			return Stalef("group %d would have no majority: %d of its %d voters are up without node %d. Bring back this node or another one of the group first", g.ID, votersUp, voters, phrase.Node(n.ID))
 		}
 	}
 	return nil

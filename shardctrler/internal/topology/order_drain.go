@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -43,12 +44,12 @@ func WithoutFulfilled(c DrainNodes, s *State) (DrainNodes, error) {
 	for i, id := range c.Nodes {
 		switch n, ok := NodeOf(s, id); {
 		case !ok || n.State == shardmap.NodeRemoved:
-			return rest, Invalidf("there is no node %d", id)
+			return rest, Invalidf("there is no node %d", phrase.Node(id))
 		case i > 0 && id <= c.Nodes[i-1]:
-			return rest, Invalidf("node %d is named twice, or out of order", id)
+			return rest, Invalidf("node %d is named twice, or out of order", phrase.Node(id))
 		case n.Drain != c.Back:
 		case !c.Back && n.State == shardmap.NodeDown:
-			return rest, Stalef("node %d is down and cannot be drained. Start it, or if it is lost for good, remove it with `flotilla node remove %s`", id, n.Name)
+			return rest, Stalef("node %d is down and cannot be drained. Start it, or if it is lost for good, remove it with `flotilla node remove %s`", phrase.Node(id), n.Name)
 		default:
 			rest.Nodes = append(rest.Nodes, id)
 		}
@@ -73,11 +74,11 @@ func (c DrainNodes) checkOthers(s *State) error {
 	case replicas == 0 || len(DataGroups(s)) == 0 || nodesUp >= s.Policy.Replicas:
 		return nil
 	case len(c.Nodes) == 1:
-		return Stalef("node %d has %d replicas. Without it %d nodes are up, and a group needs %d: add a node first",
-			c.Nodes[0], replicas, nodesUp, s.Policy.Replicas)
+		return Stalef("node %d has %s. Without it %s up, and a group needs %d: add a node first",
+			phrase.Node(c.Nodes[0]), phrase.StoredCount(replicas, "replica"), phrase.StoredPlural(nodesUp, "node is", "nodes are"), s.Policy.Replicas)
 	}
-	return Stalef("these %d nodes have %d replicas. Without them %d nodes are up, and a group needs %d: add nodes first, or drain fewer",
-		len(c.Nodes), replicas, nodesUp, s.Policy.Replicas)
+	return Stalef("these %d nodes have %s. Without them %s up, and a group needs %d: add nodes first, or drain fewer",
+		len(c.Nodes), phrase.StoredCount(replicas, "replica"), phrase.StoredPlural(nodesUp, "node is", "nodes are"), s.Policy.Replicas)
 }
 
 func (c DrainNodes) applyTo(d *draft) any {

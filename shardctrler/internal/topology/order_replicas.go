@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -136,30 +137,30 @@ func CheckMoveReplica(c MoveReplica, s *State) error {
 	case !exists:
 		return Invalidf("there is no group %d; the groups are %s", c.Group, GroupsText(s.Groups))
 	case !isKnown || to.State == shardmap.NodeRemoved:
-		return Invalidf("there is no node %d", c.To)
+		return Invalidf("there is no node %d", phrase.Node(c.To))
 	case c.From == c.To:
-		return Invalidf("node %d is both the source and the target", c.To)
+		return Invalidf("node %d is both the source and the target", phrase.Node(c.To))
 	case g.Leaving:
 		return Stalef("group %d is being removed", g.ID)
 	case !g.Born:
 		return Stalef("group %d is being created: try again when it has a leader", g.ID)
 	case to.Drain:
-		return Stalef("node %d is being drained, and takes no replicas", c.To)
+		return Stalef("node %d is being drained, and takes no replicas", phrase.Node(c.To))
 	case hasVoter(g, c.To) && hasVoter(g, c.From):
-		return Stalef("node %d has a replica of group %d already; the members (replica@node) are %s", c.To, g.ID, MembersText(g.Members))
+		return Stalef("node %d has a replica of group %d already; the members (replica@node) are %s", phrase.Node(c.To), g.ID, MembersText(g.Members))
 	case hasVoter(g, c.To) && c.isTargetLeaving(s):
-		return Stalef("node %d is just giving up its replica of group %d: try again in a few seconds", c.To, g.ID)
+		return Stalef("node %d is just giving up its replica of group %d: try again in a few seconds", phrase.Node(c.To), g.ID)
 	case hasVoter(g, c.To), isPending && pending.From == c.From && pending.Node == c.To:
 		return nil
 	case !hasVoter(g, c.From):
-		return Stalef("node %d has no voting replica of group %d; the members (replica@node) are %s", c.From, g.ID, MembersText(g.Members))
+		return Stalef("node %d has no voting replica of group %d; the members (replica@node) are %s", phrase.Node(c.From), g.ID, MembersText(g.Members))
 	case s.maintenances.Has(c.To):
 		return s.maintenances.checkTarget(c.To)
 	case to.State != shardmap.NodeUp:
-		return Stalef("node %d takes no replicas: it is %v", c.To, to.State)
+		return Stalef("node %d takes no replicas: it is %v", phrase.Node(c.To), to.State)
 	case isPending && pending.From != c.From:
 		return Stalef("a replica of group %d is still moving from node %d to node %d: wait for it, or run `flotilla group unpin %d`",
-			g.ID, pending.From, pending.Node, g.ID)
+			g.ID, phrase.Node(pending.From), phrase.Node(pending.Node), g.ID)
 	}
 	return CheckZones(c, s, g)
 }

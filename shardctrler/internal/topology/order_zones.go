@@ -3,6 +3,7 @@ package topology
 import (
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -123,8 +124,8 @@ func CheckZones(c MoveReplica, s *State, g Group) error {
 	case gain >= 0:
 		return nil
 	case gain == leaderZoneRank:
-		return Stalef("node %d has the only replica of group %d in the leader-zone %q: choose a target in that zone", c.From, g.ID, from)
+		return Stalef("node %d has the only replica of group %d in the leader-zone %q: choose a target in that zone", phrase.Node(c.From), g.ID, from)
 	}
 	return Stalef("group %d would be spread over fewer zones, because node %d is in zone %q: choose a target in zone %q, "+
-		"or in one without a replica of the group", g.ID, c.To, to, from)
+		"or in one without a replica of the group", g.ID, phrase.Node(c.To), to, from)
 }

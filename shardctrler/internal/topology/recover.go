@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -133,9 +134,9 @@ func (d *draft) recoverGroup(c RecoverGroup) error {
 	case !g.Born:
 		return Stalef("group %d has no data yet: remove it with `flotilla group remove %d`", c.Group, c.Group)
 	case !d.IsUp(c.Node):
-		return Stalef("node %d is not up", c.Node)
+		return Stalef("node %d is not up", phrase.Node(c.Node))
 	case !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == c.Node && m.Replica == c.Replica }):
-		return Invalidf("node %d has no replica %d of group %d; the members (replica@node) are %s", c.Node, c.Replica, g.ID, MembersText(g.Members))
+		return Invalidf("node %d has no replica %d of group %d; the members (replica@node) are %s", phrase.Node(c.Node), c.Replica, g.ID, MembersText(g.Members))
 	}
 	lastEpoch := g.Epoch
 	if o, pending := d.PendingFor(g.ID); pending {

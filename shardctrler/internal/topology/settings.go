@@ -7,6 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/clustername"
 	"github.com/flotilla-kv/flotilla/internal/base/keyevents"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -279,7 +280,7 @@ func (d *draft) applySet(c Set) error {
 	}
 	switch {
 	case next.Replicas > d.Policy.Replicas && nodesUp < next.Replicas:
-		return Stalef("%d nodes are up, and a group would need %d: add nodes first", nodesUp, next.Replicas)
+		return Stalef("%s up, and a group would need %d: add nodes first", phrase.StoredPlural(nodesUp, "node is", "nodes are"), next.Replicas)
 	case isNew && c.Name == SettingLeaderZone && next.LeaderZone != "" && !zoneHasNode:
 		return Stalef("no node is in zone %.64q: see `flotilla node list`", next.LeaderZone)
 	}

@@ -62,7 +62,7 @@ func MembersText(members []shardmap.Member) phrase.Text {
 	var args []any
 	for _, m := range members {
 		formats = append(formats, "%d@%d"+Choose(m.Learner, "(learner)", "")+Choose(m.Gone, "(gone)", ""))
-		args = append(args, m.Replica, m.Node)
+		args = append(args, m.Replica, phrase.NodeName(m.Node))
 	}
 	return phrase.New(strings.Join(formats, " "), args...)
 }

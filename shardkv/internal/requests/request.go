@@ -1,7 +1,6 @@
 package requests
 
 import (
-	"errors"
 	"fmt"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -60,7 +59,7 @@ const (
 // caller's user, or nil for a node. It is used only to check the commands of a frame; see Permit for other requests.
 func Decode(q *flotillav1.Request, sharding shardmap.Sharding, u *access.User) (Request, error) {
 	if q.Shard >= uint64(sharding.Shards) {
-		return Request{}, errors.New(phrase.Sprintf("shard %d does not exist: there are %d shards, numbered from 0", q.Shard, sharding.Shards))
+		return Request{}, fmt.Errorf("shard %d does not exist: there are %s, numbered from 0", q.Shard, phrase.Count(sharding.Shards, "shard"))
 	}
 	further, err := decodeFurther(q, sharding.Shards)
 	if err != nil {

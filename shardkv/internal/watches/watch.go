@@ -140,7 +140,7 @@ func invalid(format string, args ...any) *flotillav1.WatchResponse {
 }
 
 func invalidShard(id uint64, shardCount int) *flotillav1.WatchResponse {
-	return invalid("shard %d is given twice, or does not exist: the cluster has %s", id, phrase.Sprintf("%d shards", shardCount))
+	return invalid("shard %d is given twice, or does not exist: the cluster has %s", id, phrase.Count(shardCount, "shard"))
 }
 
 // Bytes returns the memory that the watch keeps for its shards and its key or prefix. It does not change, and any

@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/shardlist"
 	"github.com/flotilla-kv/flotilla/internal/backup"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
-	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 )
 
 // liveRestoreFlags holds the flags of a restore into a cluster that keeps serving.
@@ -106,7 +106,7 @@ func (f *liveRestoreFlags) restore(c *cobra.Command, b *backup.RebuiltCluster, c
 func (f *liveRestoreFlags) printFollowUps(stderr io.Writer, counts backup.LiveCounts) {
 	if counts.Omitted > 0 {
 		fmt.Fprintf(stderr, "flotilla: left out %s of locks, partitioned workers and owners. Locks and workers recover by themselves, "+
-			"but a program with an Owner must put its keys again\n", report.CountWithNoun(int(counts.Omitted), "key"))
+			"but a program with an Owner must put its keys again\n", phrase.Count(counts.Omitted, "key"))
 	}
 	for _, set := range counts.Sets {
 		advice := "restart them now"

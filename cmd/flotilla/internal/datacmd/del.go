@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -136,7 +137,7 @@ func (d *delCommand) describePrefix(ctx context.Context, c *client.Client) (stri
 		return text + " None was found.", nil
 	}
 	if n, err := c.Count(ctx, client.Prefix(d.prefix)); err == nil { // There may be too many to count in time.
-		text += fmt.Sprintf(" Found %s.", report.CountWithNoun(int(n), "key"))
+		text += fmt.Sprintf(" Found %s.", phrase.Count(n, "key"))
 	}
 	return text + " The list begins with:" + firstKeys, nil
 }

@@ -15,7 +15,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/devcontrol"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/serve"
-	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/storage/datadir"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
@@ -116,7 +116,7 @@ func (c *cluster) add(wanted int) outcome {
 	i := len(c.slots)
 	if room := max(0, min(NodesMax, (math.MaxUint16-c.options.BasePort)/PortsPerNode)-i); wanted < 1 || wanted > room {
 		return outcome{err: fmt.Errorf("cannot add %s: there is room for %d, because a cluster has at most %d nodes, and ports end at %d",
-			report.CountWithNoun(wanted, "node"), room, NodesMax, math.MaxUint16)}
+			phrase.Count(wanted, "node"), room, NodesMax, math.MaxUint16)}
 	}
 	if err := datadir.OfNode().Check(vfs.Default, filepath.Join(c.dir, nodeName(i))); err != nil {
 		return outcome{err: err}

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -134,7 +135,7 @@ func (f Facts) shardsLeft(shards []uint64, reached string) Progress {
 	if len(left) == 0 {
 		return Progress{Text: reached}
 	}
-	return Progress{Left: len(left), Text: fmt.Sprintf("%s left to move: %s", report.CountWithNoun(len(left), "shard"), listText("shard", left)),
+	return Progress{Left: len(left), Text: fmt.Sprintf("%s left to move: %s", phrase.Count(len(left), "shard"), listText("shard", left)),
 		groups: groups, shards: left}
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler"
@@ -130,7 +131,7 @@ func GroupsFilled(groups []uint64) Goal {
 		if i := slices.IndexFunc(groups, func(id uint64) bool { return !slices.Contains(f.Config.GetShards(), id) }); i >= 0 {
 			return Progress{Undone: fmt.Sprintf("group %d gets no shard: it is being removed, its moves were cancelled, or the shards are pinned", groups[i])}
 		}
-		return f.shardsLeft(shards, fmt.Sprintf("%s: %s in place", listText("group", groups), report.CountWithNoun(len(shards), "shard")))
+		return f.shardsLeft(shards, fmt.Sprintf("%s: %s in place", listText("group", groups), phrase.Count(len(shards), "shard")))
 	}}
 }
 
@@ -183,7 +184,7 @@ func emptied(nodes []uint64, isDrain bool) func(Facts) Progress {
 		}
 		p.Text = subject + " no replicas left"
 		if p.Left > 0 {
-			p.Text = fmt.Sprintf("%s %s left to move, of %s", subject, report.CountWithNoun(p.Left, "replica"), listText("group", p.groups))
+			p.Text = fmt.Sprintf("%s %s left to move, of %s", subject, phrase.Count(p.Left, "replica"), listText("group", p.groups))
 		}
 		if p.Left > 0 && isDrain && f.IsCancelled {
 			p.Undone = cancelled + "; repeat the drain to resume it"
@@ -241,7 +242,7 @@ func Replicas(n int) Goal {
 		}
 		isData := func(g *flotillav1.Group) bool { return g.Id != uint64(raft.ConfigGroup) }
 		p := groupsLeft(f.groupsWhere(func(g *flotillav1.Group) bool { return isData(g) && countVoters(g) != n }),
-			"the number of replicas has yet to change in %s", "all groups have "+report.CountWithNoun(n, "replica"))
+			"the number of replicas has yet to change in %s", "all groups have "+phrase.Count(n, "replica"))
 		growsByOrder := func(g *flotillav1.Group) bool {
 			return isData(g) && countVoters(g) >= safeReplicas && countVoters(g) < n
 		}

@@ -13,9 +13,9 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/keys/tally"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
-	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/ops/usage"
 )
 
@@ -138,7 +138,7 @@ func printUsage(out io.Writer, r usage.Report) error {
 }
 
 func printUsageSummary(out io.Writer, r usage.Report) {
-	total := fmt.Sprintf("%s, %s", report.CountWithNoun(int(r.Total.Keys), "key"), bytesize.Text(r.Total.Bytes))
+	total := fmt.Sprintf("%s, %s", phrase.Count(r.Total.Keys, "key"), bytesize.Text(r.Total.Bytes))
 	if !r.Complete {
 		total += " in the shards that answered"
 	}

@@ -2,7 +2,6 @@ package managecmd
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -95,9 +94,9 @@ func waitMoves(ctx context.Context, g *cli.Globals, ids []uint64, view *cli.Wait
 		select {
 		case <-ctx.Done():
 			if len(unfinished) == 0 {
-				return errors.New(phrase.Sprintf("stopped waiting: %d shards are still waiting for a move to start; flotilla status says why", planned))
+				return fmt.Errorf("stopped waiting: %s still waiting for a move to start; flotilla status says why", phrase.Plural(planned, "shard is", "shards are"))
 			}
-			return errors.New(phrase.Sprintf("stopped waiting: %d moves are not complete; the first is %s", len(unfinished), describeMove(unfinished[0])))
+			return fmt.Errorf("stopped waiting: %s not complete; the first is %s", phrase.Plural(len(unfinished), "move is", "moves are"), describeMove(unfinished[0]))
 		case <-time.After(pollInterval):
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/inspectcmd"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
@@ -153,7 +154,7 @@ func printForesight(out io.Writer, f *flotillav1.Foresight) error {
 			}
 		}
 	}
-	fmt.Fprintf(out, "%s, %s and %s would move\n", report.CountWithNoun(len(f.Shards), "shard"), report.CountWithNoun(replicas, "replica"), report.CountWithNoun(len(f.Leaders), "leader"))
+	fmt.Fprintf(out, "%s, %s and %s would move\n", phrase.Count(len(f.Shards), "shard"), phrase.Count(replicas, "replica"), phrase.Count(len(f.Leaders), "leader"))
 	if err := printNodeChanges(out, f); err != nil {
 		return err
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/goal"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/planfile"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/shardlist"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -175,7 +176,7 @@ func describeMoves(plan planfile.Plan, m *flotillav1.ShardMap, r *flotillav1.Cha
 		return fmt.Sprintf("all %d shards are already in their groups, and are pinned there (config %d)", len(plan), r.ConfigNum)
 	}
 	return fmt.Sprintf("%s pinned: %d to move, %d in place (config %d); flotilla move list shows the moves",
-		report.CountWithNoun(len(plan), "shard"), len(moving), len(inPlace), r.ConfigNum)
+		phrase.Count(len(plan), "shard"), len(moving), len(inPlace), r.ConfigNum)
 }
 
 func newUnpinCommand(g *cli.Globals) *cobra.Command {

@@ -10,6 +10,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/goal"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/shardctrler"
@@ -80,7 +81,7 @@ A cluster whose setting "groups" is auto adds groups by itself. This command and
 		return changeCluster(c, g, r, func(response *flotillav1.ChangeClusterResponse) string {
 			g.Order.Groups = response.Groups
 			g.Pursue(goal.GroupsFilled(response.Groups))
-			return fmt.Sprintf("added %s: %s (config %d); flotilla move list shows the moves", report.CountWithNoun(len(response.Groups), "group"), idsText(response.Groups), response.ConfigNum)
+			return fmt.Sprintf("added %s: %s (config %d); flotilla move list shows the moves", phrase.Count(len(response.Groups), "group"), idsText(response.Groups), response.ConfigNum)
 		})
 	}
 	return cli.AsOrder(g, add, "the new groups have their shards")

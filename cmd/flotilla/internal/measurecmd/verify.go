@@ -15,6 +15,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/ops/verify"
 	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
@@ -182,8 +183,8 @@ func printVerified(out io.Writer, format string, r *verify.Result) error {
 	if format == "json" {
 		return cli.WriteJSON(out, r)
 	}
-	fmt.Fprintf(out, "read %s on %s and compared %s in %s, in %v\n", bytesize.Text(r.FileBytes), report.CountWithNoun(r.Nodes, "node"),
-		bytesize.Text(r.ComparedBytes), report.CountWithNoun(r.Groups, "group"), time.Duration(r.TookMs)*time.Millisecond)
+	fmt.Fprintf(out, "read %s on %s and compared %s in %s, in %v\n", bytesize.Text(r.FileBytes), phrase.Count(r.Nodes, "node"),
+		bytesize.Text(r.ComparedBytes), phrase.Count(r.Groups, "group"), time.Duration(r.TookMs)*time.Millisecond)
 	printTruncated(out, r.Damage)
 	printTruncated(out, r.NotChecked)
 	printTruncated(out, r.Skipped)

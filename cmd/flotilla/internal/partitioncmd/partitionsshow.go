@@ -14,6 +14,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/partitions"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
@@ -120,7 +121,7 @@ func showSet(ctx context.Context, g *cli.Globals, out io.Writer, set *partitions
 
 func printSetSummary(out *strings.Builder, s partitions.Status) {
 	c := s.Counts
-	fmt.Fprintf(out, "set %s: %s, %s\n", s.Set, report.CountWithNoun(c.Total, "partition"), report.CountWithNoun(len(s.Workers), "worker"))
+	fmt.Fprintf(out, "set %s: %s, %s\n", s.Set, phrase.Count(c.Total, "partition"), phrase.Count(len(s.Workers), "worker"))
 	fmt.Fprintf(out, "%d open, %d loading, %d moving, %d failed, %d parked, %d ownerless", c.Open, c.Loading, c.Moving, c.Failed, c.Parked, c.Ownerless)
 	if c.Unreported > 0 {
 		fmt.Fprintf(out, ", %d unreported", c.Unreported)
@@ -140,7 +141,7 @@ func printRows(out *strings.Builder, rows [][]any, limit int, columns ...string)
 	}
 	t.Flush()
 	if len(rows) > limit {
-		fmt.Fprintf(out, "and %s; --all lists them\n", report.CountWithNoun(len(rows)-limit, "more row"))
+		fmt.Fprintf(out, "and %s; --all lists them\n", phrase.Count(len(rows)-limit, "more row"))
 	}
 }
 

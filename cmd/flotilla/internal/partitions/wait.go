@@ -12,8 +12,8 @@ import (
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/goal"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
-	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/partitions/plan"
 )
 
@@ -116,7 +116,7 @@ func (v *view) drainProgress(name string) (progress, error) {
 	case w.held == 0:
 		return progress{text: fmt.Sprintf("worker %q has no partitions", name)}, nil
 	default:
-		text := fmt.Sprintf("worker %q has %s left", name, report.CountWithNoun(w.held, "partition"))
+		text := fmt.Sprintf("worker %q has %s left", name, phrase.Count(w.held, "partition"))
 		return progress{left: w.held, text: text, obstacle: v.drainObstacle(w)}, nil
 	}
 }

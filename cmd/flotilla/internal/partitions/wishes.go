@@ -9,7 +9,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/goal"
-	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/partitions/plan"
 	"github.com/flotilla-kv/flotilla/internal/partitions/store"
 )
@@ -188,6 +188,6 @@ func (s *Set) Unpin(ctx context.Context, id int) (Order, error) {
 func (s *Set) UnpinAll(ctx context.Context) (Order, error) {
 	return s.update(ctx, func(v *view, wishes *plan.Wishes) (string, error) {
 		clear(wishes.Pins)
-		return "removed " + report.CountWithNoun(len(v.Wishes.Pins), "pin"), nil
+		return "removed " + phrase.Count(len(v.Wishes.Pins), "pin"), nil
 	})
 }

@@ -15,6 +15,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/backup/rights"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
@@ -166,7 +167,7 @@ func printClients(out io.Writer, a AccessJSON) error {
 		verb = "would be refused now"
 	}
 	if a.TLS {
-		fmt.Fprintf(out, "%s recorded since %s; %d %s\n", report.CountWithNoun(len(a.Clients), "client"), a.ClientsSince, len(refused), verb)
+		fmt.Fprintf(out, "%s recorded since %s; %d %s\n", phrase.Count(len(a.Clients), "client"), a.ClientsSince, len(refused), verb)
 	}
 	if len(refused) > 0 {
 		fmt.Fprintln(out)
@@ -247,7 +248,7 @@ func checkEnforce(ctx context.Context, g *cli.Globals, out io.Writer, force bool
 		return err
 	}
 	if n := len(withoutOptionalProblems(ctx, g, a.refusedClients())); n > 0 {
-		return fmt.Errorf("nothing was changed, because %s would be refused: give the rights with flotilla user set, or use --force", report.CountWithNoun(n, "client"))
+		return fmt.Errorf("nothing was changed, because %s would be refused: give the rights with flotilla user set, or use --force", phrase.Count(n, "client"))
 	}
 	if len(a.SilentNodes) > 0 {
 		return errors.New("nothing was changed, because not all nodes have told their clients: try again when they are up, or use --force")

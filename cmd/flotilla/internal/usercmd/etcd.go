@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
@@ -279,7 +280,7 @@ func printEtcds(g *cli.Globals, out io.Writer, verb string, etcds []EtcdJSON) er
 	if g.Output == "json" {
 		return cli.WriteJSON(out, etcds)
 	}
-	_, err := fmt.Fprintf(out, "%s %s: %s\n", verb, report.CountWithNoun(len(etcds), "virtual etcd"), abbreviateNames(namesOf(etcds)))
+	_, err := fmt.Fprintf(out, "%s %s: %s\n", verb, phrase.Count(len(etcds), "virtual etcd"), abbreviateNames(namesOf(etcds)))
 	return err
 }
 
@@ -471,7 +472,7 @@ func deleteEtcds(ctx context.Context, c *client.Client, names []string, acceptLo
 		case store.IsMissing(err):
 			return nil, fmt.Errorf("there is no virtual etcd %s: see flotilla etcd list", e.Name)
 		case err == nil && info.HasData() && !acceptLoss:
-			return nil, fmt.Errorf("the virtual etcd %s has %s: add --accept-loss to delete it", e.Name, report.CountWithNoun(int(info.Keys), "key"))
+			return nil, fmt.Errorf("the virtual etcd %s has %s: add --accept-loss to delete it", e.Name, phrase.Count(info.Keys, "key"))
 		}
 		return info, err
 	}

@@ -10,9 +10,9 @@ import (
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/etcd/snapshot"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
-	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 func newEtcdImportCommand(g *cli.Globals) *cobra.Command {
@@ -55,7 +55,7 @@ the etcd is removed again.`,
 		defer file.Close()
 		if file.UnappliedWrites > 0 && !*acceptLoss {
 			return fmt.Errorf("%s may lack %s that its etcd has logged: start that etcd and use etcdctl snapshot save, or add --accept-loss",
-				path, report.CountWithNoun(file.UnappliedWrites, "write"))
+				path, phrase.Count(file.UnappliedWrites, "write"))
 		}
 		file.Revision += int64(bump)
 		return withClientFor(cmd.Context(), g, settings, func(ctx context.Context, c *client.Client) error {
@@ -71,7 +71,7 @@ the etcd is removed again.`,
 				err = cli.WriteJSON(out, created)
 			} else {
 				_, err = fmt.Fprintf(out, "imported %s: %s and %s at revision %d\n",
-					name, report.CountWithNoun(int(info.Keys), "key"), report.CountWithNoun(int(info.Leases), "lease"), info.Revision)
+					name, phrase.Count(info.Keys, "key"), phrase.Count(info.Leases, "lease"), info.Revision)
 			}
 			if !file.HasChecksum {
 				fmt.Fprintf(stderr, "flotilla: warning: %s has no checksum, and lacks the latest writes if its etcd was not shut down cleanly\n", path)

@@ -11,6 +11,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -142,7 +143,7 @@ func deleteUsers(ctx context.Context, g *cli.Globals, out, stderr io.Writer, nam
 	if g.Output == "json" {
 		err = cli.WriteJSON(out, DeletedJSON{deleted, response.UnconfirmedNodes})
 	} else if deleted > 0 {
-		_, err = fmt.Fprintf(out, "deleted %s\n", report.CountWithNoun(deleted, "user"))
+		_, err = fmt.Fprintf(out, "deleted %s\n", phrase.Count(deleted, "user"))
 	}
 	if deleted > 0 && g.Cluster.TLS.Given() {
 		if userList, err := getUsers(ctx, g); err == nil && !userList.enforced {
@@ -176,7 +177,7 @@ func changeAccess(ctx context.Context, g *cli.Globals, r *flotillav1.ChangeAcces
 	}
 	if nodes := response.GetUnconfirmedNodes(); len(nodes) > 0 {
 		g.Order.Await = func(context.Context, io.Writer) error {
-			return fmt.Errorf("the change is recorded, but %s did not confirm it", report.CountWithNoun(len(nodes), "node"))
+			return fmt.Errorf("the change is recorded, but %s did not confirm it", phrase.Count(len(nodes), "node"))
 		}
 	}
 	return response, err

@@ -17,6 +17,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
@@ -230,7 +231,7 @@ func (s *userSetter) load(ctx context.Context, stdin io.Reader) error {
 		}
 	}
 	defer s.warn(ctx, changes)
-	text := "set " + report.CountWithNoun(len(changes), "user")
+	text := "set " + phrase.Count(len(changes), "user")
 	if len(others) > 0 {
 		text += ", and deleted " + cli.JoinWords(report.ConvertAll(others, report.PrintableKey), "and")
 	}
