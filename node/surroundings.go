@@ -19,8 +19,6 @@ type environment struct {
 	fs    vfs.FS
 	clock func() time.Time
 	dial  func(ctx context.Context, addr string) (net.Conn, error)
-	// leaseReads lets leaders serve reads under a lease.
-	leaseReads bool
 }
 
 // withOptions returns the environment with the replacements from the options.

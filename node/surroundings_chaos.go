@@ -10,5 +10,5 @@ func newEnvironment() (environment, error) {
 	if err != nil {
 		return environment{}, err
 	}
-	return environment{fs: n.FS(), clock: n.Clock, dial: n.Dial, leaseReads: n.LeaseReads()}, nil
+	return environment{fs: n.FS(), clock: n.Clock, dial: n.Dial}, nil
 }

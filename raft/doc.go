@@ -75,7 +75,6 @@
 //	transfer.go        leadership transfer
 //
 // log.go is the log, durability.go decides which message waits for which write,
-// and admit.go validates messages. lease.go, sleep.go, suspect.go, divergence.go, damage.go and
-// recover.go go beyond the paper. invariants.go has the checks that run after
-// every step.
+// and admit.go validates messages. sleep.go, suspect.go, divergence.go, damage.go and recover.go go
+// beyond the paper. invariants.go has the checks that run after every step.
 package raft

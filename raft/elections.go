@@ -60,7 +60,7 @@ func (r *Raft) tickFollower() {
 	if r.election.elapsed < r.election.timeout {
 		return
 	}
-	if r.mayCampaign() && !r.leasePromised() {
+	if r.mayCampaign() {
 		r.preCampaign()
 		return
 	}
@@ -87,27 +87,17 @@ func (r *Raft) mayCampaign() bool {
 	return !r.suspicion.on && r.memberships.isVoterInAny(r.self)
 }
 
-// leasePromised reports whether this replica must refuse to vote, because a
-// leader's lease may depend on that. This promise lasts for ElectionTicks
-// after the last message of a leader, or after this replica's start.
-func (r *Raft) leasePromised() bool {
-	return r.options.LeaseReads && r.election.sinceLeader < r.options.ElectionTicks
-}
-
 // hasLiveLeader reports whether to ignore candidates because there is a live leader
 // (thesis section 4.2.3).
 func (r *Raft) hasLiveLeader() bool {
-	if r.role == Leader || r.leasePromised() {
-		return true
-	}
-	return r.leader != 0 && r.election.sinceLeader < r.options.ElectionTicks
+	return r.role == Leader || r.leader != 0 && r.election.sinceLeader < r.options.ElectionTicks
 }
 
 // Campaign starts an election now, as if the election timeout had elapsed. It has no effect on a leader, a learner, a
-// suspect replica, a replica on which a leader's lease may still depend, or one that is still storing its vote in an election.
+// suspect replica, or one that is still storing its vote in an election.
 func (r *Raft) Campaign() {
 	r.Wake()
-	if r.role != Leader && r.mayCampaign() && !r.leasePromised() && !r.isStoringVote() {
+	if r.role != Leader && r.mayCampaign() && !r.isStoringVote() {
 		r.preCampaign()
 	}
 	r.afterStep()
@@ -115,7 +105,7 @@ func (r *Raft) Campaign() {
 
 // LeaderLost reports that the leader's node is dead or has restarted. The replica wakes up, stops ignoring candidates,
 // and campaigns within half an election timeout. The delay is random, so that followers do not campaign at the same
-// time. If the leader may still hold a lease, the replica first waits for it to expire.
+// time.
 func (r *Raft) LeaderLost() {
 	r.wake(0)
 	if r.role != Follower || r.leader == 0 {
@@ -124,9 +114,6 @@ func (r *Raft) LeaderLost() {
 	r.becomeFollower(r.currentTerm, 0)
 	r.election.elapsed = 0
 	r.election.timeout = 1 + r.rand(max(1, r.options.ElectionTicks/2))
-	if r.leasePromised() {
-		r.election.timeout += r.options.ElectionTicks - r.election.sinceLeader
-	}
 	r.afterStep()
 }
 

@@ -97,7 +97,7 @@ func stepHostileMessages(t *testing.T, data []byte) {
 		Group: rafttest.Group, Replica: 1, Log: disk, Suspect: d.byte()%8 == 0,
 		Membership: raft.Membership{Epoch: 1, Voters: members(1, 2, 3)},
 		Rand:       func(n int) int { return int(d.byte()) % n },
-		Options:    raft.Options{LeaseReads: d.flag(), MaxInflightMessages: 2},
+		Options:    raft.Options{LateCommits: d.flag(), MaxInflightMessages: 2},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -308,13 +308,13 @@ func runTamperedGroup(t *testing.T, data []byte) {
 	const size = 3
 	var cores [size]*raft.Raft
 	var disks [size]memoryDisk
-	leaseReads := d.flag()
+	lateCommits := d.flag()
 	for i := range cores {
 		r, err := raft.New(raft.Config{
 			Group: rafttest.Group, Replica: raft.ReplicaID(i + 1), Log: &disks[i], Suspect: d.byte()%16 == 0,
 			Membership: raft.Membership{Epoch: 1, Voters: members(1, 2, 3)},
 			Rand:       func(n int) int { return int(d.byte()) % n },
-			Options:    raft.Options{LeaseReads: leaseReads, MaxInflightMessages: 2},
+			Options:    raft.Options{LateCommits: lateCommits, MaxInflightMessages: 2},
 		})
 		if err != nil {
 			t.Fatal(err)

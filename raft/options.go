@@ -44,13 +44,6 @@ type Options struct {
 	// LateCommits saves messages by not announcing a new commitIndex at once. A follower learns it with the next
 	// entries, at the next tick, or when it forwards a read, and so applies entries a little later.
 	LateCommits bool
-
-	// LeaseReads makes LeaseRead available at the leader. In return, every replica
-	// promises to grant no vote for ElectionTicks after it last heard from its
-	// leader, or after it started. This promise delays the election if the leader
-	// is known to be dead. Set LeaseReads only if the driver's ticks follow a
-	// monotonic clock (see LeaseRead).
-	LeaseReads bool
 }
 
 // withDefaults replaces zero values with the defaults.

@@ -166,11 +166,10 @@ func (r *Raft) Tick() {
 // Excuse keeps the next Tick from counting towards any timeout: a follower
 // waits one tick longer for its leader, and a leader waits one tick longer for
 // its quorum and for a transfer. Heartbeats are sent as usual. The driver
-// calls Excuse if it knows that messages are delayed. It has no effect with
-// LeaseReads.
+// calls Excuse if it knows that messages are delayed.
 func (r *Raft) Excuse() {
 	switch {
-	case r.asleep || r.options.LeaseReads:
+	case r.asleep:
 	case r.role == Leader:
 		r.leading.sinceQuorum = max(r.leading.sinceQuorum-1, -1)
 		r.leading.transferElapsed = max(r.leading.transferElapsed-1, -1)

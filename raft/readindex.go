@@ -23,7 +23,6 @@ type leaderReads struct {
 	isWaitingUrgent bool
 	// confirming holds the reads whose round has started, oldest first.
 	confirming []pendingRead
-	lease      lease
 }
 
 // pendingRead is a read that waits at the leader. The field from is the
@@ -128,7 +127,6 @@ func (r *Raft) answerRound() {
 		}
 		return 0
 	})
-	reads.lease.confirmThrough(confirmed)
 	n := 0
 	for ; n < len(reads.confirming) && reads.confirming[n].round <= confirmed; n++ {
 		r.answerRead(reads.confirming[n], reads.confirming[n].index)

@@ -5,7 +5,7 @@ import "fmt"
 // Recover makes this replica the only voter of its group, without a decision by the group. It is for a group that has
 // permanently lost its quorum. Entries that only the lost replicas had are lost, even if they were acknowledged. All
 // entries in this replica's log become committed. Recover proceeds even if this replica is suspect (its log may have
-// lost entries), or if a leader may still hold a lease.
+// lost entries).
 //
 // The caller must make sure that no other replica of the group is recovered
 // and that the lost replicas no longer serve clients. The recovered group

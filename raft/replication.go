@@ -116,7 +116,6 @@ func (r *Raft) tickLeader() {
 		}
 	}
 	r.tickTransfer()
-	r.tickLease()
 }
 
 // announceCommit makes the next Ready send commitIndex to every follower.
@@ -129,7 +128,6 @@ func (r *Raft) announceCommit() {
 func (r *Raft) scheduleHeartbeats() {
 	l := r.leading
 	l.due = true
-	r.beginLeaseRound()
 	for i := range l.progress {
 		p := &l.progress[i]
 		p.scheduleHeartbeat()

@@ -115,7 +115,6 @@ func (r *Raft) wake(leader ReplicaID) {
 	l.fallingAsleep = false
 	// Restart the check-quorum period, because sleeping followers had no reason to send anything.
 	l.sinceQuorum = 0
-	l.reads.lease.held = false
 	for i := range l.progress {
 		p := &l.progress[i]
 		p.mustSleep = false

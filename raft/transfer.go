@@ -34,8 +34,7 @@ func (r *Raft) TransferLeadership(to ReplicaID) error {
 
 // continueTransfer tells the target of a transfer to campaign, once the target
 // has the whole log. Voters grant this candidate their votes although there is
-// a live leader. Therefore the leader gives up its lease. It does so for the
-// rest of the term, because the TimeoutNow may arrive late.
+// a live leader.
 func (r *Raft) continueTransfer(p *progress) {
 	l := r.leading
 	if l.transferee != p.member.Replica || l.timeoutNowSent || p.suspect || p.match != r.log.last {
@@ -44,7 +43,6 @@ func (r *Raft) continueTransfer(p *progress) {
 	l.timeoutNowSent = true
 	// The target may need as long for its vote as it did for the entries. Any proposal in that time would make it lose.
 	l.transferTimeout += 2 * max(l.transferElapsed, 0)
-	l.reads.lease.waived = true
 	r.send(l.transferee, &TimeoutNow{Acknowledged: p.match})
 }
 

@@ -70,8 +70,8 @@
 // group serves the shard. The consistency level decides how that state is found:
 //
 //	LINEARIZABLE  ReadIndex. Reads of one group that are ready at the same time share a view.
-//	LEASE         the leader's lease, if it has one; otherwise as LINEARIZABLE. The first scan
-//	              of a named lock needs neither; see package lockqueue.
+//	LEASE         as LINEARIZABLE, except that the first scan of a named lock may need no
+//	              read index; see package lockqueue.
 //	follower      a follower asks the leader for its index, and answers itself.
 //	nearby        like follower, but the replica refuses unless it can respond soon and
 //	              exactly as the leader would; see nearby.go.

@@ -237,7 +237,7 @@ func TestReadsUseTheRequestedConsistency(t *testing.T) {
 			want multiraft.ReadOptions
 		}{
 			{&flotillav1.Request{}, multiraft.ReadOptions{}},
-			{&flotillav1.Request{Consistency: flotillav1.Consistency_LEASE}, multiraft.ReadOptions{Lease: true}},
+			{&flotillav1.Request{Consistency: flotillav1.Consistency_LEASE}, multiraft.ReadOptions{}},
 			{&flotillav1.Request{Follower: true}, multiraft.ReadOptions{Follower: true}},
 			{&flotillav1.Request{Consistency: flotillav1.Consistency_STALE, StalenessMs: 10}, multiraft.ReadOptions{Follower: true, Stale: 10 * time.Millisecond}},
 		} {

@@ -79,9 +79,9 @@ func (g *group) carryOut(out *leader.Output) {
 	for _, r := range out.ReadyRequests {
 		callOf(r).proceed()
 	}
-	for _, c := range out.Confirmations {
-		g.host().ReadIndex(g.id, multiraft.ReadOptions{Lease: c.Lease}, func(_ raft.Index, err error) {
-			g.step(leader.ReadIndexConfirmed{Request: c.Request, Err: err})
+	for _, r := range out.Confirmations {
+		g.host().ReadIndex(g.id, multiraft.ReadOptions{}, func(_ raft.Index, err error) {
+			g.step(leader.ReadIndexConfirmed{Request: r, Err: err})
 		})
 	}
 	for _, m := range out.Messages {

@@ -44,8 +44,7 @@
 // and they never call back into it.
 //
 //  1. Take the inbox: durable writes, applied indexes, messages, proposals, reads and functions to
-//     run. Only then read the clock, so that a lease is never checked against a time from before
-//     the read request arrived.
+//     run. Then read the clock.
 //  2. Pass all of it to the cores. Tick the cores that are awake, once for each elapsed tick.
 //  3. For each group that has work: combine the queued proposals into one entry (or several, if
 //     they exceed EntryBytes), request one read index for all queued reads, and take the core's Ready.

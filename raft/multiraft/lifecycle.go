@@ -170,7 +170,6 @@ func (h *Host) coreOptions(spec ReplicaSpec) raft.Options {
 		ElectionTicks:     t.ticks(t.Election),
 		MaxAppendBytes:    h.opts.Limits.AppendBytes,
 		MaxUnappliedBytes: h.opts.Limits.UnappliedBytes,
-		LeaseReads:        spec.LeaseReads,
 		// The config group does not delay the news of a commit, because every node must learn of it at once. With Lazy,
 		// group 1 is an ordinary group; see ReplicaSpec.Lazy.
 		LateCommits: spec.Lazy || spec.Group != raft.ConfigGroup,

@@ -24,7 +24,7 @@ type Options struct {
 	Transport Transport
 	// Logger defaults to slog.Default.
 	Logger *slog.Logger
-	// Clock drives ticks and leases, and must not run backwards. The default is time.Now.
+	// Clock drives ticks and timeouts, and must not run backwards. The default is time.Now.
 	Clock func() time.Time
 	// Wall returns the time for stamping entries, in Unix milliseconds. It may jump. The default is the wall time of
 	// Clock.

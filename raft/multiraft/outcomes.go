@@ -229,15 +229,3 @@ func (h *Host) answerReads(reads []read, index raft.Index, err error) {
 		h.answerRead(reads[i], index, err)
 	}
 }
-
-// readsReady answers reads whose index is applied. Reads under a lease go back to the worker, which
-// checks the lease again.
-func (h *Host) readsReady(r *replica, index raft.Index, ready []read) {
-	for _, rd := range ready {
-		if rd.leaseIndex == 0 {
-			h.answerRead(rd, index, nil)
-		} else if !r.worker.inbox.read(rd) {
-			h.answerRead(rd, 0, ErrStopped)
-		}
-	}
-}

@@ -10,8 +10,6 @@ import (
 
 // ReadOptions say where a read index may come from.
 type ReadOptions struct {
-	// Lease allows the leader to answer from its lease, if it holds one.
-	Lease bool
 	// Follower allows reads at a follower. The follower asks the leader for the index, and waits until it has applied
 	// that index.
 	Follower bool
@@ -85,9 +83,6 @@ type read struct {
 	done func(raft.Index, error)
 	// since is when ReadIndex was called.
 	since time.Time
-	// leaseIndex is the read index obtained from the lease, or 0. If the read has to wait for that index to be applied, the
-	// lease must be checked again before it is answered.
-	leaseIndex raft.Index
 }
 
 // indexRequest asks the core for a read index. All reads that were queued together share it. The core answers each
@@ -139,12 +134,8 @@ func (rs *indexRequests) drain() (reads []read) {
 	return reads
 }
 
-// requestIndex handles the reads that have arrived since the last turn. It answers those that a lease covers. All others
-// share one request.
+// requestIndex requests one index for all reads that have arrived since the last turn.
 func (r *replica) requestIndex() {
-	if len(r.queuedReads) > 0 && r.core.Role() == raft.Leader {
-		r.queuedReads = r.leaseReads(r.queuedReads)
-	}
 	if len(r.queuedReads) == 0 || r.holdReads() || r.awaitsSuccessor() {
 		return
 	}
@@ -199,34 +190,6 @@ func (r *replica) refuseReads(reads []read, match func(*read) bool) (kept []read
 	return kept
 }
 
-// leaseReads answers the reads that the lease covers, or makes them wait until their index is applied. It returns the
-// other reads. All reads arrived before this turn read the clock, so they were already in progress at the time for
-// which the lease is checked. A write by a later leader is therefore concurrent with them, and they may miss it.
-func (r *replica) leaseReads(reads []read) (others []read) {
-	index, ok := r.core.LeaseRead()
-	if !ok {
-		return reads
-	}
-	var covered []read
-	others = reads[:0]
-	for _, rd := range reads {
-		switch {
-		case !rd.opt.Lease:
-			others = append(others, rd)
-		case rd.leaseIndex != 0:
-			// The read has waited for its index to be applied, and the lease is still valid.
-			r.worker.h.answerRead(rd, rd.leaseIndex, nil)
-		default:
-			rd.leaseIndex = index
-			covered = append(covered, rd)
-		}
-	}
-	if len(covered) > 0 && !r.outcomes.addReads(index, covered) {
-		r.worker.h.answerReads(covered, index, nil)
-	}
-	return others
-}
-
 // indexAnswered passes the core's answer to the reads that share the request.
 func (r *replica) indexAnswered(rs raft.ReadState) {
 	request, ok := r.indexRequests.remove(rs.ID)
@@ -248,9 +211,6 @@ func (r *replica) indexAnswered(rs raft.ReadState) {
 	}
 	r.indexRequests.pace.noteAnswer(r.worker.now.Sub(request.requestedAt))
 	r.confirmedIndex.Store(&confirmedIndex{rs.Index, request.requestedAt, request.requestedAt.UnixMilli()})
-	for i := range reads {
-		reads[i].leaseIndex = 0
-	}
 	if !r.outcomes.addReads(rs.Index, reads) {
 		r.worker.h.answerReads(reads, rs.Index, nil)
 	}

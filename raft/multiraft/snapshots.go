@@ -470,7 +470,7 @@ func (r *replica) installState(header transport.SnapshotHeader, install *statest
 	r.machine.Committed(header.Mark.Index)
 	waiters, readyReads := r.outcomes.skipTo(header.Mark.Index)
 	h.failWaiters(waiters, ErrUnknown)
-	h.readsReady(r, header.Mark.Index, readyReads)
+	h.answerReads(readyReads, header.Mark.Index, nil)
 	return nil
 }
 

@@ -61,9 +61,6 @@ type ReplicaSpec struct {
 	First raft.Membership
 	// Preferred is the node that should lead and therefore campaigns first, or 0 if there is no preference.
 	Preferred raft.NodeID
-	// LeaseReads lets the group's leader serve reads under a lease. It must be the same for all
-	// replicas of a group.
-	LeaseReads bool
 	// Lazy makes a follower apply its entries only once per tick, which saves CPU under load. It still applies them at
 	// once if a read or a proposal is waiting.
 	//

@@ -48,19 +48,15 @@ func (w *worker) excusedTicks(n int) int {
 }
 
 // maxTicksAtOnce limits the ticks that a replica gets at once after the process was paused. The replica should read the
-// messages in the inbox before it considers its leader dead. A group with leases gets all ticks, because otherwise a
-// lease would last too long.
+// messages in the inbox before it considers its leader dead.
 const maxTicksAtOnce = 3
 
 // tick advances the replica by n ticks. The first excusedCount of them do not count towards timeouts.
 func (r *replica) tick(n, excusedCount int, now time.Time) {
 	previousTicks := r.ticks
 	r.ticks += n
-	if !r.spec.LeaseReads {
-		n = min(n, maxTicksAtOnce)
-	}
-	// A group with leases skips no ticks.
-	if r.view.Leader.Replica == 0 && !r.spec.LeaseReads && r.candidacy.electionTimerPaused(r.ticks) {
+	n = min(n, maxTicksAtOnce)
+	if r.view.Leader.Replica == 0 && r.candidacy.electionTimerPaused(r.ticks) {
 		n = 0
 	}
 	for i := range n {

@@ -4,7 +4,6 @@ package chaos
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
@@ -22,9 +21,7 @@ func TestChaos(t *testing.T) {
 		t.Fatalf("-nodes is %d, want 3 or 5", *nodes)
 	}
 	replay := fmt.Sprintf("make chaos DURATION=%v NODES=%d SEED=%d NETWORK=%s", *duration, *nodes, seed, *networkKind)
-	// Lease reads are off in the product, and only a test setting enables them. Half of the seeds turn them on.
-	leases := rand.New(rand.NewPCG(seed, 1)).IntN(2) == 0
-	r := newRunner(t, clusterOptions{nodes: *nodes, leases: leases}, replay)
+	r := newRunner(t, clusterOptions{nodes: *nodes}, replay)
 	r.cluster.SetSetting("verify-every", "20s") // The background checks must raise no false alarm during faults.
 	operator := r.startOperator(seed)
 	rounds := r.chaos(newSchedule(seed, *nodes), *duration)
@@ -32,8 +29,8 @@ func TestChaos(t *testing.T) {
 	if !r.failed() {
 		r.finish()
 	}
-	r.summary(t, fmt.Sprintf("%d nodes on %s, seed %d, leases %v, %s: %d rounds in %d epochs",
-		*nodes, r.cluster.network, seed, leases, time.Since(r.began).Round(time.Second), rounds, len(r.epochs)))
+	r.summary(t, fmt.Sprintf("%d nodes on %s, seed %d, %s: %d rounds in %d epochs",
+		*nodes, r.cluster.network, seed, time.Since(r.began).Round(time.Second), rounds, len(r.epochs)))
 }
 
 // chaos runs rounds until the time is up or a check fails. Every few rounds a new

@@ -80,8 +80,6 @@ type clusterOptions struct {
 	dir    string
 	// disks overrides the parent directory of some nodes' data dirs.
 	disks map[int]string
-	// leases makes groups serve reads from leases.
-	leases bool
 	// ahead is the initial offset of all clocks.
 	ahead time.Duration
 	// network defaults to the value of -chaos.network.
@@ -116,7 +114,7 @@ func newCluster(t testing.TB, o clusterOptions, problem func(error)) *faultyClus
 			n.Zone = o.zones[i]
 		}
 		n.DataDir = filepath.Join(cmp.Or(o.disks[i], o.dir), n.Name)
-		c.settings = append(c.settings, chaos.Settings{Number: 1, Dial: place.dials, LeaseReads: o.leases, ClockOffset: o.ahead})
+		c.settings = append(c.settings, chaos.Settings{Number: 1, Dial: place.dials, ClockOffset: o.ahead})
 		if err := c.settings[i].Write(c.settingsPath(i)); err != nil {
 			t.Fatal(err)
 		}

@@ -27,7 +27,7 @@ var scenarios = []struct {
 	run  func(*runner)
 }{
 	{"paused-leader", pausedLeader},
-	{"leased-leader", leasedLeader},
+	{"deposed-leader", deposedLeader},
 	{"clock-jump", clockJump},
 	{"clock-rate", clockRate},
 	{"isolated-follower", isolatedFollower},
@@ -45,7 +45,7 @@ var scenarios = []struct {
 
 // TestFaults runs the scenarios one after the other on a cluster of three nodes.
 func TestFaults(t *testing.T) {
-	r := newRunner(t, clusterOptions{nodes: 3, leases: true}, "go test -tags chaos ./tests/chaos -count=1 -v -run TestFaults -chaos.network "+*networkKind)
+	r := newRunner(t, clusterOptions{nodes: 3}, "go test -tags chaos ./tests/chaos -count=1 -v -run TestFaults -chaos.network "+*networkKind)
 	for _, s := range scenarios {
 		r.subtest(t, s.name, func() {
 			r.startEpoch()
@@ -111,7 +111,7 @@ func (r *runner) put(i int, key, value string) error {
 }
 
 // pausedLeader pauses a leader while a new one is elected and a key is overwritten. When it resumes, it must not
-// return the old value, even to a read that arrived during the pause. The pause is longer than any lease.
+// return the old value, even to a read that arrived during the pause.
 func pausedLeader(r *runner) {
 	key := r.probes[0]
 	leader := r.cluster.LeaderOf(key)
@@ -158,16 +158,16 @@ func pausedLeader(r *runner) {
 	r.waitRecovered(resumedAt, "a pause of the leader")
 }
 
-// leasedLeader disconnects a leader with a lease from its followers, but not from its clients. It must never return an
+// deposedLeader disconnects a leader from its followers, but not from its clients. It must never return an
 // overwritten value.
-func leasedLeader(r *runner) {
+func deposedLeader(r *runner) {
 	key := r.probes[0]
 	_, group := r.cluster.Locate(key)
 	var leader int
 	read := func() (value int64, ok bool) {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
-		response, err := flotillav1.NewKVClient(r.cluster.Conn(leader)).Do(ctx, &flotillav1.Request{Shard: 0, Group: group, Consistency: flotillav1.Consistency_LEASE,
+		response, err := flotillav1.NewKVClient(r.cluster.Conn(leader)).Do(ctx, &flotillav1.Request{Shard: 0, Group: group,
 			Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte(key)}}}}})
 		if err != nil || response.GetCode() != flotillav1.Code_OK || len(response.GetResults()) != 1 {
 			return 0, false
@@ -180,9 +180,9 @@ func leasedLeader(r *runner) {
 		leader = r.cluster.Leader(group)
 		switch value, ok := read(); {
 		case !ok:
-			return errors.New("the leader answers no lease read")
+			return errors.New("the leader answers no read")
 		case value != 1:
-			return wait.Permanent(fmt.Errorf("a lease read at the leader answers %d, want 1", value))
+			return wait.Permanent(fmt.Errorf("a read at the leader answers %d, want 1", value))
 		}
 		return nil
 	})) {
@@ -206,7 +206,7 @@ func leasedLeader(r *runner) {
 	})
 	answered := 0
 	r.withFault(fault{kind: kindNamed("isolate"), order: r.nodesStartingWith(leader)}, func() {
-		// Keep the cut for longer than any lease, and until a write that began after the cut has been acknowledged.
+		// Keep the cut for several election timeouts, and until a write that began after the cut has been acknowledged.
 		for cutAt, ackedBefore := time.Now(), acked.Load(); time.Since(cutAt) < 4*time.Second || acked.Load() < ackedBefore+3; {
 			if time.Since(cutAt) > wait.Deadline {
 				r.problem("nothing was written while the leader was cut off")
@@ -220,14 +220,14 @@ func leasedLeader(r *runner) {
 			}
 			answered++
 			if value < valueMin {
-				r.problem("an isolated leader returned %d from its lease after %d had been acknowledged", value, valueMin)
+				r.problem("an isolated leader returned %d after %d had been acknowledged", value, valueMin)
 				break
 			}
 		}
 	})
 	stop()
 	running.Wait()
-	r.logEvent("lease reads", r.cluster.Nodes[leader].Name, fmt.Sprintf("%d answered while it was cut off, %d writes acknowledged", answered, acked.Load()))
+	r.logEvent("reads", r.cluster.Nodes[leader].Name, fmt.Sprintf("%d answered while it was cut off, %d writes acknowledged", answered, acked.Load()))
 }
 
 // clockJump sets each node's clock an hour off in turn. No key may expire early, and every node must keep serving.
@@ -254,7 +254,7 @@ func clockJump(r *runner) {
 	}
 }
 
-// clockRate checks that leases, which the load's reads use, stay safe if clock rates differ by 14 %.
+// clockRate checks that the load's history stays linearizable if clock rates differ by 14 %.
 func clockRate(r *runner) {
 	slow := fault{kind: kindNamed("clock-rate"), order: r.nodesStartingWith(r.leader(0)), amount: 93}
 	fast := fault{kind: slow.kind, order: slow.order[1:], amount: 107}

@@ -10,13 +10,13 @@ func historyMutants() []*mutant {
 	checkAtFollowers := killer{pkg: "./cmd/flotilla", test: "TestCheckCoversFollowers", wantOutput: notLinearizable}
 	return []*mutant{
 		{
-			// Lease marks the votes on a move, which stay correct. Otherwise a move hangs before the history is checked.
+			// A negative Stale marks the votes on a move, which stay correct. Otherwise a move hangs before the history is checked.
 			name:   "history-follower-reads-without-a-read-index",
 			breaks: "a follower serves a read only after its leader has confirmed a read index",
 			changes: slices.Concat(
 				in("raft/multiraft/reads.go", "if wrongReads {",
-					"if r.core.Role() != raft.Leader && !slices.ContainsFunc(reads, func(rd read) bool { return rd.opt.Lease }) {"),
-				in("shardkv/move_vote.go", "ReadOptions{Follower: true}", "ReadOptions{Follower: true, Lease: true}"),
+					"if r.core.Role() != raft.Leader && !slices.ContainsFunc(reads, func(rd read) bool { return rd.opt.Stale < 0 }) {"),
+				in("shardkv/move_vote.go", "ReadOptions{Follower: true}", "ReadOptions{Follower: true, Stale: -1}"),
 			),
 			killers: []killer{histories, checkAtRedisPorts, checkAtFollowers},
 		},

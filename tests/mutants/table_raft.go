@@ -126,6 +126,12 @@ func coreMutants() []*mutant {
 			killers: by(raft, "TestReadReplyFromBeforeARestartIsIgnored"),
 		},
 		{
+			name:    "reply-confirms-the-latest-round",
+			breaks:  "a reply confirms the round that it echoes, not the latest one",
+			changes: in("raft/replication.go", "r.confirmRound(p, b.ReadRound)", "r.confirmRound(p, l.reads.round)"),
+			killers: by(raft, "TestReadNeedsARoundOfItsOwn"),
+		},
+		{
 			name:    "suspect-votes",
 			breaks:  "a replica whose log was cut does not vote",
 			changes: in("raft/elections.go", "case r.suspicion.on || r.memberships.current().Epoch == 0:", "case r.memberships.current().Epoch == 0:"),

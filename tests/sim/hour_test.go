@@ -29,7 +29,6 @@ func TestAnOperatorsHour(t *testing.T) {
 	p.damage = damageNone
 	p.smallSend = false
 	p.leaderCrashPercent = 0
-	p.leases = false
 	p.replaceAfter = 4 * time.Second
 	p.dropRate = 10
 	p.delay = 3 * time.Millisecond

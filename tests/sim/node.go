@@ -245,7 +245,6 @@ func (n *node) startReplica(key raft.ReplicaKey, firstMembership raft.Membership
 			return watchedMachine{n.control.machine, n, r}
 		}
 	} else {
-		spec.LeaseReads = n.w.profile.leases
 		newMachine := n.kv.NewStateMachine(key.Group)
 		spec.NewStateMachine = func(r *statestore.Replica) multiraft.StateMachine {
 			return watchedMachine{newMachine(r), n, r}

@@ -62,8 +62,8 @@ type profile struct {
 
 	// drift is the largest error of a clock's rate, in thousandths.
 	drift int
-	// leases lets the leaders of data groups serve reads from their lease.
-	leases bool
+	// smallDrift rules out the largest errors.
+	smallDrift bool
 
 	// smallPages makes shards move item by item, and splits most commands into
 	// several log entries.
@@ -129,7 +129,7 @@ func drawProfile(rng *rand.Rand) profile {
 		smallLogs:        rng.IntN(3) > 0,
 		smallSend:        rng.IntN(2) == 0, appendBytes: 100,
 		drift:              pick(0, 0, 10, 50),
-		leases:             rng.IntN(4) == 0,
+		smallDrift:         rng.IntN(4) == 0,
 		leaderCrashPercent: pick(0, 0, 0, 20, 60),
 		concurrencyMax:     pick(0, 1),
 		smallPages:         rng.IntN(2) == 0,
@@ -147,10 +147,7 @@ func drawProfile(rng *rand.Rand) profile {
 	if p.nodes == 5 {
 		p.replicas = pick(3, 5)
 	}
-	if p.leases {
-		// A lease tolerates a difference of 10% between the rates of two clocks.
-		p.drift = min(p.drift, 50)
-	} else if rng.IntN(4) == 0 {
+	if !p.smallDrift && rng.IntN(4) == 0 {
 		p.drift = 300
 	}
 	for i := range p.faults {
@@ -197,7 +194,6 @@ func (p *profile) beQuiet() {
 	p.delay = 2 * time.Millisecond
 	p.syncTimeMax = 2 * time.Millisecond
 	p.flushTimeMax = 50 * time.Millisecond
-	p.leases = false
 	p.smallSend = false
 	p.smallQueues = false
 	p.damage = damageNone

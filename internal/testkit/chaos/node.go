@@ -22,7 +22,6 @@ const pollEvery = 10 * time.Millisecond
 // Node provides a node's disk, clock and network, with the faults in its settings.
 type Node struct {
 	path    string
-	initial Settings
 	current atomic.Pointer[state]
 }
 
@@ -43,7 +42,7 @@ func Open() (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := &Node{path: path, initial: settings}
+	n := &Node{path: path}
 	start := time.Now()
 	n.apply(settings, clock{realStart: start, shownStart: start, rate: 1})
 	go n.follow()
@@ -66,9 +65,6 @@ func (n *Node) apply(s Settings, last clock) {
 		panic(err)
 	}
 }
-
-// LeaseReads returns the value that Settings.LeaseReads had when the node started.
-func (n *Node) LeaseReads() bool { return n.initial.LeaseReads }
 
 // Clock returns the time on the node's clock.
 func (n *Node) Clock() time.Time { return n.current.Load().clock.at(time.Now()) }

@@ -34,9 +34,6 @@ type Settings struct {
 	SyncFails, DiskFull bool
 	// Panics makes the next sync panic, as a bug would.
 	Panics bool
-	// LeaseReads lets leaders serve reads under a lease. It is read only when a node starts, and must be the same
-	// at all nodes.
-	LeaseReads bool
 }
 
 // Write atomically replaces the settings in a file.

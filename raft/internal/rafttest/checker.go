@@ -174,9 +174,7 @@ func (c *Checker) checkWrite(r *Replica, w *raft.Write) error {
 // checkSentMessage checks that the term, vote and entries on which a message depends are on disk.
 func (c *Checker) checkSentMessage(r *Replica, m *raft.Message) error {
 	d, id := r.Disk, r.Member.Replica
-	if err := c.rules.checkSentMessage(r, m); err != nil {
-		return err
-	}
+	c.rules.recordVote(m)
 	switch b := m.Body.(type) {
 	case *raft.RequestVote:
 		if !b.PreVote && (d.Hard.Term != m.Term || d.Hard.Vote != id) {

@@ -32,8 +32,6 @@ type profile struct {
 	burstMax int
 	// leaderCrashes is the percentage of new leaders that crash soon after their election.
 	leaderCrashes int
-	// leases enables lease reads.
-	leases bool
 	// sleeping lets idle leaders fall asleep.
 	sleeping bool
 	// smallLimits selects small in-flight windows and messages.
@@ -65,7 +63,6 @@ func drawProfile(rng *rand.Rand) profile {
 		faultEvery:    int64(pick(20, 60, 200)),
 		burstMax:      pick(1, 1, 5),
 		leaderCrashes: pick(0, 0, 20, 60),
-		leases:        rng.IntN(3) == 0,
 		sleeping:      rng.IntN(3) == 0,
 		smallLimits:   rng.IntN(2) == 0,
 		memberChanges: rng.IntN(2) == 0,
@@ -88,7 +85,6 @@ func (p *profile) useShortLeaderships(voters int) {
 	p.dropRate = 0
 	p.repeatRate = 0
 	p.lateRate = 0
-	p.leases = false
 	p.sleeping = false
 	p.memberChanges = true
 	p.opEvery = 2
@@ -105,7 +101,7 @@ func (p profile) String() string {
 }
 
 func (p profile) options() raft.Options {
-	o := raft.Options{HeartbeatTicks: 1, ElectionTicks: 6, LeaseReads: p.leases, LateCommits: p.lateCommits}
+	o := raft.Options{HeartbeatTicks: 1, ElectionTicks: 6, LateCommits: p.lateCommits}
 	if p.smallLimits {
 		o.MaxAppendBytes = 120
 		o.MaxInflightMessages = 3

@@ -67,15 +67,12 @@ func (s *Sim) startOperation() {
 	if r == nil {
 		return
 	}
-	switch k := s.rng.IntN(10); {
-	case k < 5:
+	if s.rng.IntN(2) == 0 {
 		for n := 1 + s.rng.IntN(s.profile.burstMax); n > 0; n-- {
 			s.write(r)
 		}
-	case k < 8:
+	} else {
 		s.read(r)
-	default:
-		s.leaseRead(r)
 	}
 	s.runTurn(r)
 }
@@ -167,18 +164,5 @@ func (s *Sim) completeReads(r *simReplica) {
 		delete(s.ops.pendingReads, op.id)
 		s.result.Reads++
 		s.complete(op, r.Machine.Applied, "read")
-	}
-}
-
-// leaseRead reads locally if the replica holds a lease and no tick is overdue.
-func (s *Sim) leaseRead(r *simReplica) {
-	if r.nextTick <= s.now {
-		return
-	}
-	if index, ok := r.Core.LeaseRead(); ok && index <= r.Machine.Applied {
-		s.ops.nextID++
-		s.traceEvent("lease", r.Member.Replica, uint64(index), 0)
-		s.result.LeaseRead++
-		s.complete(&operation{id: s.ops.nextID, replica: r.Member.Replica, indexAtStart: s.ops.completedIndex}, r.Machine.Applied, "lease read")
 	}
 }

@@ -19,8 +19,6 @@ type Replica struct {
 	// Owed is the group's commit index at the time when this replica's log last lost entries. The replica must stay
 	// suspect until its log has reached that index again.
 	Owed raft.Index
-	// Ticks counts the ticks since the start.
-	Ticks int
 
 	// These fields accumulate the output of Ready until the test takes it.
 	Outbox    []raft.Message
@@ -56,7 +54,6 @@ func (r *Replica) Start(options raft.Options, random func(int) int) error {
 	}
 	r.Core = core
 	r.options = options
-	r.Ticks = 0
 	r.view.open(r.Disk)
 	return nil
 }

@@ -12,8 +12,6 @@ import (
 type rules struct {
 	// votes holds the replicas that have granted their vote in each campaign.
 	votes map[campaign]map[raft.ReplicaID]bool
-	// transfers holds the campaigns that were started by a TimeoutNow.
-	transfers map[campaign]bool
 	// jointIndexes holds the index of each replica's latest membership entry, if that is a joint membership.
 	jointIndexes map[raft.ReplicaID]raft.Index
 }
@@ -27,40 +25,21 @@ type campaign struct {
 func newRules() *rules {
 	return &rules{
 		votes:        make(map[campaign]map[raft.ReplicaID]bool),
-		transfers:    make(map[campaign]bool),
 		jointIndexes: make(map[raft.ReplicaID]raft.Index),
 	}
 }
 
-// checkSentMessage records votes and checks two rules for leases. A leader gives up its lease before a transfer. A
-// replica does not vote within an election timeout of its start, except in a transfer.
-func (c *rules) checkSentMessage(r *Replica, m *raft.Message) error {
-	if c == nil {
-		return nil
+// recordVote records the vote that a message grants, if any.
+func (c *rules) recordVote(m *raft.Message) {
+	reply, ok := m.Body.(*raft.RequestVoteReply)
+	if c == nil || !ok || reply.PreVote || !reply.Granted {
+		return
 	}
-	switch b := m.Body.(type) {
-	case *raft.TimeoutNow:
-		if _, hasLease := r.Core.LeaseRead(); hasLease {
-			return fmt.Errorf("lease: leader %d transfers its leadership in term %d and keeps its lease", r.Member.Replica, m.Term)
-		}
-	case *raft.RequestVote:
-		if !b.PreVote && b.Transfer {
-			c.transfers[campaign{m.Term, m.From}] = true
-		}
-	case *raft.RequestVoteReply:
-		if b.PreVote || !b.Granted {
-			return nil
-		}
-		key := campaign{m.Term, m.To}
-		if c.votes[key] == nil {
-			c.votes[key] = make(map[raft.ReplicaID]bool)
-		}
-		c.votes[key][m.From] = true
-		if r.options.LeaseReads && r.Ticks < r.options.ElectionTicks && !c.transfers[key] {
-			return fmt.Errorf("promise: replica %d votes in term %d, %d ticks after its start", r.Member.Replica, m.Term, r.Ticks)
-		}
+	key := campaign{m.Term, m.To}
+	if c.votes[key] == nil {
+		c.votes[key] = make(map[raft.ReplicaID]bool)
 	}
-	return nil
+	c.votes[key][m.From] = true
 }
 
 // checkElection checks that a new leader has the votes of every required majority.

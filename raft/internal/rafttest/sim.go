@@ -30,10 +30,8 @@ type SimResult struct {
 	Events    int
 	Committed raft.Index
 	// Writes and Reads count the completed operations.
-	Writes int
-	Reads  int
-	// LeaseRead counts the reads that were answered from a lease.
-	LeaseRead int
+	Writes    int
+	Reads     int
 	Leaders   int
 	Crashes   int
 	Cuts      int
@@ -248,7 +246,6 @@ func (s *Sim) planTick(r *simReplica) {
 	s.afterOnReplica(r, max(0, r.nextTick-s.now), func() {
 		r.nextTick += tickEvery
 		r.Core.Tick()
-		r.Ticks++
 		s.planTick(r)
 		s.runTurn(r)
 	})
@@ -270,24 +267,8 @@ func (s *Sim) runTurn(r *simReplica) {
 		s.fail(err)
 		return
 	}
-	if r.Core.Role() == raft.Leader && r.Core.Term() != r.leaderTerm {
-		s.checkLeases(r)
-	}
 	s.dispatch(r)
 	s.maybeCrashLeader(r)
-}
-
-// checkLeases checks that no other replica holds a lease when a leader is elected. It skips replicas that are paused or
-// have overdue ticks, because their driver would not use a lease.
-func (s *Sim) checkLeases(newLeader *simReplica) {
-	for _, r := range s.replicas {
-		if r == newLeader || !r.Up() || r.pausedUntil > s.now || r.nextTick <= s.now {
-			continue
-		}
-		if _, hasLease := r.Core.LeaseRead(); hasLease && r.Core.Term() < newLeader.Core.Term() {
-			s.fail(fmt.Errorf("lease: replica %d is elected in term %d while %d holds a lease of term %d", newLeader.Member.Replica, newLeader.Core.Term(), r.Member.Replica, r.Core.Term()))
-		}
-	}
 }
 
 // dispatch handles the output of a replica's turn: it sends messages and

@@ -73,7 +73,6 @@ func addResult(total *SimResult, r SimResult) {
 	total.Committed += r.Committed
 	total.Writes += r.Writes
 	total.Reads += r.Reads
-	total.LeaseRead += r.LeaseRead
 	total.Leaders += r.Leaders
 	total.Crashes += r.Crashes
 	total.Cuts += r.Cuts

@@ -184,7 +184,7 @@ func (g *Group) onInterrupted(b *Batch, unfinished []UnfinishedProgram) {
 			r.state = waiting
 		case u.Reason == ShardNotServed, u.Reason == UsesOtherGroups && !g.servesShard(r.Shard):
 			// If the program's own shard has left, its sequence number must stay open for the shard's next group.
-			g.requestReadIndex(r, false /* lease */)
+			g.requestReadIndex(r)
 		case u.Reason == NextBatch || g.becomeHome(r):
 			b.Retries = append(b.Retries, u.Program)
 		}

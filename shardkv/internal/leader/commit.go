@@ -67,7 +67,7 @@ func (g *Group) commit(r *Request) {
 	case isLeaving || export.Export.HandOffTerm == g.now.Term:
 		g.answer(Answer{Request: r, Result: machine.NotServed(g.id, r.Shard, export.Record)})
 	default:
-		g.requestReadIndex(r, true /* lease */)
+		g.requestReadIndex(r)
 	}
 }
 
@@ -83,9 +83,9 @@ func (g *Group) proposeCommand(command machine.Command, urgent bool, subject Sub
 }
 
 // requestReadIndex asks the caller for a read index, so that a request is not redirected because of a stale shard state.
-func (g *Group) requestReadIndex(r *Request, lease bool) {
+func (g *Group) requestReadIndex(r *Request) {
 	r.state = waiting
-	g.out.Confirmations = append(g.out.Confirmations, Confirmation{Request: r, Lease: lease})
+	g.out.Confirmations = append(g.out.Confirmations, r)
 }
 
 // onReadIndex redirects a request, unless its shard has come back.

@@ -73,7 +73,7 @@ type (
 		Request *Request
 	}
 
-	// ReadIndexConfirmed answers a Confirmation.
+	// ReadIndexConfirmed answers a request in Output.Confirmations.
 	ReadIndexConfirmed struct {
 		input
 		Request *Request
@@ -197,7 +197,8 @@ type Output struct {
 	Answers          []Answer
 	// ReadyRequests lists the reads and drains that the caller can carry out now.
 	ReadyRequests []*Request
-	Confirmations []Confirmation
+	// Confirmations lists requests that wait for a read index. The caller passes in ReadIndexConfirmed for each.
+	Confirmations []*Request
 	Messages      []Message
 	// EndedBatches lists finished batches, whose resources the caller can free.
 	EndedBatches []*Batch
@@ -235,13 +236,6 @@ type Proposal struct {
 // Subject receives the result of a proposal. It is a *Request, a *Batch, or a type that is private to this package.
 type Subject interface {
 	applied(g *Group, a *machine.Answer, err error)
-}
-
-// Confirmation asks the caller to wait until the replica has applied all that the group has committed.
-type Confirmation struct {
-	Request *Request
-	// Lease is true if the leader may rely on its lease instead of contacting a majority.
-	Lease bool
 }
 
 // Urgency says when a group needs a Tick.

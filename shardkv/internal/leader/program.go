@@ -157,7 +157,7 @@ func (g *Group) schedule(r *Request) {
 	case g.closeErr != nil:
 		g.fail(r, g.closeErr)
 	case !g.servesShard(r.Shard):
-		g.requestReadIndex(r, false /* lease */)
+		g.requestReadIndex(r)
 	case r.Program.IsFrame() || !g.markIfCrossesGroups(r.Program) || g.becomeHome(r):
 		g.queueProgram(r, false /* isRetry */)
 	}

@@ -77,7 +77,7 @@ const (
 	// withCaller means that the request has not arrived yet, has bypassed the group, or is a read or a drain that the
 	// caller is carrying out.
 	withCaller state = iota
-	// waiting means that the request is queued, Suspended, or waiting for a Confirmation. It has had no effect.
+	// waiting means that the request is queued, Suspended, or waiting for a read index. It has had no effect.
 	waiting
 	// running means that the request is in a batch; see Program.Begin.
 	running
