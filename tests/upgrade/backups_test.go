@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -50,7 +51,9 @@ func TestBackups(t *testing.T) {
 		at := backup.TimeText(changedAt.UnixMilli())
 		data.checkRestore(dir, "--at", at)
 
+		c.restartAll(syscall.SIGTERM, currentBuild(t))
 		c.finishAndVerify()
+		data.check()
 		data.change()
 		c.MustRun("backup", "create", dir)
 		data.checkRestore(dir)
@@ -279,7 +282,7 @@ func (d *sourceData) checkCopy(c *mixedCluster) {
 	t.Helper()
 	expected := *d.testData
 	expected.c = c
-	expected.client = c.Client()
+	expected.route = nil
 	expected.checkKeys(func(got, written uint64) bool { return got > written })
 	if d.level < protocol.Level3 {
 		return

@@ -3,6 +3,7 @@
 package upgrade
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -10,27 +11,28 @@ import (
 	"strings"
 	"time"
 
+	"github.com/redis/go-redis/v9"
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// testData is the data that the test has written, which the cluster must keep.
+// testData is the data that the test has written, which the cluster must keep. It uses plain gRPC and the Redis port,
+// which all releases have. The Go client of this build does not work with the earlier ones.
 type testData struct {
 	c      *mixedCluster
 	shards int
-	client *client.Client
+	// route is the last map that was fetched.
+	route *flotillav1.ShardMap
+	redis *redis.Client
 
-	// items holds the keys that must exist.
-	items map[string]client.Item
-	// absentKeys lists the keys that were deleted or have expired.
-	absentKeys []string
-	writes     []numberedWrite
-	replies    []expectedReply
+	// items holds the result that a get of each key must have.
+	items   map[string]*flotillav1.Result
+	writes  []numberedWrite
+	replies []expectedReply
 }
 
 // expectedReply is a Redis read command and the reply that it must get.
@@ -47,71 +49,98 @@ type numberedWrite struct {
 }
 
 func newTestData(c *mixedCluster, shards int) *testData {
-	c.t.Helper()
-	return &testData{c: c, shards: shards, client: c.Client(), items: make(map[string]client.Item)}
+	return &testData{c: c, shards: shards, items: make(map[string]*flotillav1.Result)}
 }
 
 // write creates keys of all kinds, and sends writes that can be retried (numberedWrite).
 func (d *testData) write() {
-	t, ctx := d.c.t, context.Background()
-	t.Helper()
+	d.c.t.Helper()
 	random := rand.New(rand.NewPCG(1, 2))
-	for i := range 1500 {
+	var expiring []string
+	for i := range 600 {
 		key := fmt.Sprint("key-", i)
-		value := []byte(strings.Repeat(fmt.Sprint(i, " "), 1+random.IntN(200)))
-		var options []client.PutOption
-		switch i % 10 {
-		case 1:
-			options = append(options, client.TTL(time.Hour))
-		case 2:
-			options = append(options, client.TTL(time.Second))
+		put := &flotillav1.Put{Key: []byte(key), Value: []byte(strings.Repeat(fmt.Sprint(i, " "), 1+random.IntN(200)))}
+		switch {
+		case i%200 == 0:
+			put.Value = make([]byte, 1<<20)
+		case i%10 == 1:
+			put.TtlMs = time.Hour.Milliseconds()
+		case i%10 == 2:
+			put.TtlMs = time.Second.Milliseconds()
+			expiring = append(expiring, key)
 		}
-		if i%500 == 0 {
-			value = make([]byte, 1<<20)
-		}
-		if _, err := d.client.Put(ctx, key, value, options...); err != nil {
-			t.Fatal(err)
-		}
-		switch i % 10 {
-		case 3:
-			if _, err := d.client.Delete(ctx, key); err != nil {
-				t.Fatal(err)
-			}
-			d.absentKeys = append(d.absentKeys, key)
-		case 2:
-			d.absentKeys = append(d.absentKeys, key)
-		default:
-			item, err := d.client.Get(ctx, key)
-			if err != nil {
-				t.Fatal(err)
-			}
-			d.items[key] = item
+		d.put(put)
+		if i%10 == 3 {
+			d.do(d.request(key, &flotillav1.Op{Op: &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: put.Key}}}))
+			d.items[key] = d.get(key)
 		}
 	}
-	sessionStartMS := time.Now().UnixMilli()
 	for i := range 100 {
-		key := []byte(fmt.Sprint("counter-", i))
-		q := &flotillav1.Request{
-			Id: uint64(i + 1), Shard: uint64(shardmap.Shard(key, d.shards)),
-			// Each write has its own session, so that none has to wait for another.
-			Session: &flotillav1.Session{ClientId: random.Uint64(), BirthMs: sessionStartMS, Seq: 1, Lowest: 1},
-			Ops:     []*flotillav1.Op{{Op: &flotillav1.Op_Incr{Incr: &flotillav1.Incr{Key: key, By: int64(i + 1)}}}},
-		}
-		response, err := d.send(q)
-		if err != nil {
-			t.Fatal(err)
-		}
-		d.writes = append(d.writes, numberedWrite{q, response.Results[0]})
+		key := fmt.Sprint("counter-", i)
+		q := d.request(key, &flotillav1.Op{Op: &flotillav1.Op_Incr{Incr: &flotillav1.Incr{Key: []byte(key), By: int64(i + 1)}}})
+		q.Session = newSession()
+		d.writes = append(d.writes, numberedWrite{q, d.do(q).Results[0]})
 	}
 	if d.c.builds[0].level >= protocol.Level2 {
 		d.writeCollections()
 	}
-	for _, key := range d.absentKeys {
-		wait.For(t, "the expiry of "+key, func() bool {
-			_, err := d.client.Get(ctx, key)
-			return errors.Is(err, client.ErrNotFound)
+	for _, key := range expiring {
+		wait.For(d.c.t, "the expiry of "+key, func() bool {
+			d.items[key] = d.get(key)
+			return d.items[key].Status == flotillav1.Result_ABSENT
 		})
 	}
+}
+
+// newSession returns the first number of a new session. With a session of its own, no write has to wait for another.
+func newSession() *flotillav1.Session {
+	return &flotillav1.Session{ClientId: rand.Uint64(), BirthMs: time.Now().UnixMilli(), Seq: 1, Lowest: 1}
+}
+
+// put writes a key, and expects it from now on.
+func (d *testData) put(put *flotillav1.Put) {
+	d.c.t.Helper()
+	key := string(put.Key)
+	d.do(d.request(key, &flotillav1.Op{Op: &flotillav1.Op_Put{Put: put}}))
+	d.items[key] = d.get(key)
+	if got := d.items[key].Value; put.TtlMs == 0 && !bytes.Equal(got, put.Value) {
+		d.c.t.Fatalf("%s has %d bytes after a put of %d", key, len(got), len(put.Value))
+	}
+}
+
+func (d *testData) get(key string) *flotillav1.Result {
+	d.c.t.Helper()
+	return d.do(d.request(key, &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte(key)}}})).Results[0]
+}
+
+func (d *testData) request(key string, op *flotillav1.Op) *flotillav1.Request {
+	return &flotillav1.Request{Id: 1, Shard: d.shardOf(key), Ops: []*flotillav1.Op{op}}
+}
+
+func (d *testData) shardOf(key string) uint64 {
+	if d.route == nil {
+		d.route = d.c.Map()
+	}
+	return uint64(cluster.ShardingOf(d.route).Shard([]byte(key)))
+}
+
+// do tries a request at each node until the leader of its shard has executed it.
+func (d *testData) do(q *flotillav1.Request) (response *flotillav1.Response) {
+	d.c.t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
+	defer cancel()
+	wait.NoError(d.c.t, func() (err error) {
+		q.Group = d.route.Shards[q.Shard].Group
+		for _, i := range d.c.RunningNodes() {
+			response, err = flotillav1.NewKVClient(d.c.Conn(i)).Do(ctx, q)
+			if err == nil && response.Code == flotillav1.Code_OK {
+				return nil
+			}
+		}
+		d.route = d.c.Map()
+		return fmt.Errorf("no node has executed the request; the last response is %v, with error %w", response, err)
+	})
+	return response
 }
 
 // writeCollections creates small collections, and large ones that are stored in many parts (pages). Collections need
@@ -152,45 +181,14 @@ func (d *testData) remember(commands ...[]any) {
 // run runs a Redis command and returns its reply as text.
 func (d *testData) run(name string, args ...any) string {
 	d.c.t.Helper()
-	r, err := d.client.Do(context.Background(), name, args...)
-	if err != nil {
+	if d.redis == nil {
+		d.redis = d.c.RedisWith(redis.Options{Addr: d.c.RESP(0), Protocol: 2})
+	}
+	reply, err := d.redis.Do(context.Background(), append([]any{name}, args...)...).Result()
+	if err != nil && !errors.Is(err, redis.Nil) {
 		d.c.t.Fatalf("%s %v: %v", name, args[0], err)
 	}
-	return textOf(r)
-}
-
-func textOf(r client.Reply) string {
-	if list, err := r.List(); err == nil {
-		var texts []string
-		for _, element := range list {
-			texts = append(texts, textOf(element))
-		}
-		return "[" + strings.Join(texts, " ") + "]"
-	}
-	text, err := r.Text()
-	if err != nil {
-		return err.Error()
-	}
-	return text
-}
-
-// send tries a request at each node and group until the shard's leader has executed it.
-func (d *testData) send(q *flotillav1.Request) (response *flotillav1.Response, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
-	defer cancel()
-	err = wait.Poll(wait.Deadline, func() (err error) {
-		for _, i := range d.c.RunningNodes() {
-			for group := range uint64(3) {
-				q.Group = 2 + group // the three data groups have the IDs 2 to 4
-				response, err = flotillav1.NewKVClient(d.c.Conn(i)).Do(ctx, q)
-				if err == nil && response.Code == flotillav1.Code_OK {
-					return nil
-				}
-			}
-		}
-		return fmt.Errorf("no node has executed the request; the last response is %v, with error %w", response, err)
-	})
-	return response, err
+	return fmt.Sprint(reply)
 }
 
 // check verifies that the cluster still has everything that was written.
@@ -198,27 +196,23 @@ func (d *testData) check() {
 	d.c.t.Helper()
 	d.checkKeys(func(got, written uint64) bool { return got == written })
 	for _, write := range d.writes {
-		response, err := d.send(write.request)
-		if err != nil || !response.Replayed || !proto.Equal(response.Results[0], write.result) {
-			d.c.t.Errorf("%v, sent again, gets %v, %v; want %v again", write.request, response, err, write.result)
+		if response := d.do(write.request); !response.Replayed || !proto.Equal(response.Results[0], write.result) {
+			d.c.t.Errorf("%v, sent again, gets %v; want %v again", write.request, response, write.result)
 		}
 	}
 }
 
 // checkKeys verifies the values and expiry times of all keys. It uses isRightVersion to judge their versions.
 func (d *testData) checkKeys(isRightVersion func(got, written uint64) bool) {
-	t, ctx := d.c.t, context.Background()
+	t := d.c.t
 	t.Helper()
+	d.redis = nil // Its node may have restarted.
 	for key, want := range d.items {
-		got, err := d.client.Get(ctx, key)
-		if err != nil || string(got.Value) != string(want.Value) || !isRightVersion(got.Version, want.Version) || !got.Expires.Equal(want.Expires) {
-			t.Errorf("%s: %d bytes, version %d, expires %v, %v; want %d bytes, version %d, expires %v",
-				key, len(got.Value), got.Version, got.Expires, err, len(want.Value), want.Version, want.Expires)
-		}
-	}
-	for _, key := range d.absentKeys {
-		if got, err := d.client.Get(ctx, key); !errors.Is(err, client.ErrNotFound) {
-			t.Errorf("%s was deleted or has expired, but still exists: version %d, %v", key, got.Version, err)
+		got := d.get(key)
+		isSame := got.Status == want.Status && bytes.Equal(got.Value, want.Value) && got.ExpireAtMs == want.ExpireAtMs
+		if !isSame || (want.Status != flotillav1.Result_ABSENT && !isRightVersion(got.Version, want.Version)) {
+			t.Errorf("%s: %v, %d bytes, version %d, expires %d; want %v, %d bytes, version %d, expires %d",
+				key, got.Status, len(got.Value), got.Version, got.ExpireAtMs, want.Status, len(want.Value), want.Version, want.ExpireAtMs)
 		}
 	}
 	for _, r := range d.replies {

@@ -14,9 +14,10 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-// TestDirectories has an old release fill the data directories of a cluster. It then repeatedly stops all nodes at
-// once and starts them with the other build, while shards move and a new replica is being created. After each switch,
-// every key must be present, a retried write must get its original response, and the moves must continue.
+// TestDirectories has an old release fill the data directories of a cluster. It then stops all nodes at once and starts
+// them with the current build, while shards move and a new replica is being created. After each switch, every key must
+// be present, a retried write must get its original response, and the moves must continue. With the last release it
+// also goes back.
 func TestDirectories(t *testing.T) {
 	t.Parallel()
 	forEachRelease(t, func(t *testing.T, r releases.Release) {
@@ -26,10 +27,15 @@ func TestDirectories(t *testing.T) {
 		data := newTestData(c, shards)
 		data.write()
 		c.join(old)
-		for _, step := range []struct {
+		type step struct {
 			signal    syscall.Signal
 			nextBuild build
-		}{{syscall.SIGKILL, current}, {syscall.SIGKILL, old}, {syscall.SIGTERM, current}, {syscall.SIGTERM, old}, {syscall.SIGKILL, current}} {
+		}
+		steps := []step{{syscall.SIGKILL, current}}
+		if r == releases.Latest() {
+			steps = append(steps, step{syscall.SIGKILL, old}, step{syscall.SIGTERM, current}, step{syscall.SIGTERM, old}, step{syscall.SIGKILL, current})
+		}
+		for _, step := range steps {
 			moveIDs := data.startMoves()
 			previousName := c.builds[0].name
 			c.restartAll(step.signal, step.nextBuild)

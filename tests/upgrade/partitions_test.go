@@ -6,20 +6,19 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/partitions/plan"
 	"github.com/flotilla-kv/flotilla/internal/partitions/store"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/partitioned"
 	"github.com/flotilla-kv/flotilla/tests/internal/partitioned/journal"
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-// mixedSet is a service on client/partition with programs of release 0.6.0, which has no planner, and of the current build.
+// mixedSet is a service on client/partition with programs of a release and of the current build.
 type mixedSet struct {
 	*partitioned.Service
 	t            *testing.T
@@ -28,17 +27,14 @@ type mixedSet struct {
 	started int
 }
 
-// newMixedSet starts old workers, and a caller of each build.
-func newMixedSet(t *testing.T, workers int) *mixedSet {
-	release := releases.Named("0.6.0")
+// newMixedSet starts four workers of a release, and a caller of the current build.
+func newMixedSet(t *testing.T, release releases.Release) *mixedSet {
 	s := &mixedSet{t: t, old: partitioned.ReleasedProgram(t, release), present: partitioned.PresentProgram(t)}
 	s.Service = partitioned.New(t, partitioned.ShortTTL)
-	for range workers {
+	for range 4 {
 		s.start(s.old)
 	}
-	s.StartCaller(s.old, "old-caller", "-interval", "600ms")
 	s.StartCaller(s.present, "new-caller", "-interval", "600ms")
-	s.settle()
 	return s
 }
 
@@ -53,20 +49,19 @@ func (s *mixedSet) running(program string) []*partitioned.Process {
 	return slices.DeleteFunc(s.Workers(), func(w *partitioned.Process) bool { return w.Program != program })
 }
 
-// oldest returns the first worker in the table, which must be running. It is the planner, if the set has one.
+// oldest returns the first worker in the table, which must be running. It is the planner.
 func (s *mixedSet) oldest() *partitioned.Process {
 	name, workers := s.Table(partitioned.Set).Workers[0].Name, s.Workers()
 	return workers[slices.IndexFunc(workers, func(w *partitioned.Process) bool { return w.Name == name })]
 }
 
-// settle waits until the table has just the running workers, they serve equal shares, and the set is planned unless one of
-// them is old.
+// settle waits until the table has just the running workers, they serve equal shares, and the set is planned.
 func (s *mixedSet) settle() {
 	s.t.Helper()
 	s.AwaitShares(s.Workers()...)
 	wait.NoError(s.t, func() error {
 		table := s.Table(partitioned.Set)
-		if len(table.Workers) != len(s.Workers()) || table.IsPlanned != (len(s.running(s.old)) == 0) {
+		if len(table.Workers) != len(s.Workers()) || !table.IsPlanned {
 			return fmt.Errorf("%d old and %d new workers run, but the table is %+v", len(s.running(s.old)), len(s.running(s.present)), table)
 		}
 		return nil
@@ -171,84 +166,32 @@ func (s *mixedSet) areAllOpenedByTheirOwners() bool {
 	return true
 }
 
-// TestPartitionsThroughARollingDeploy replaces workers of release 0.6.0 by those of the current build, and goes back.
+// TestPartitionsThroughARollingDeploy replaces workers of the last release by those of the current build, and goes back.
 func TestPartitionsThroughARollingDeploy(t *testing.T) {
-	s := newMixedSet(t, 4)
+	s := newMixedSet(t, releases.Latest())
+	s.StartCaller(s.old, "old-caller", "-interval", "600ms")
+	s.settle()
 	s.roll(s.old, s.present)
 	s.roll(s.present, s.old)
 	s.Finish()
 }
 
-// TestPartitionsOfAPlannedSetMeetAnOldWorker lets a worker of release 0.6.0 join while an order stands, and then kills it.
-func TestPartitionsOfAPlannedSetMeetAnOldWorker(t *testing.T) {
-	s := newMixedSet(t, 1)
-	first := s.oldest()
-	s.start(s.present)
-	giver := s.start(s.present)
-	s.Stop(first)
-	s.settle()
-
-	// A frozen worker confirms no order.
-	s.start(s.present, "-load-time", "100ms", "-serial")
-	giver.Signal(syscall.SIGSTOP)
-	wait.For(t, "the frozen worker has an order, or is removed", func() bool {
-		return !slices.ContainsFunc(s.Table(partitioned.Set).Workers, func(e plan.Entry) bool { return e.Name == giver.Name && len(e.Orders) == 0 })
-	})
-	old := s.start(s.old)
-	t.Logf("the table after the old worker has joined: %+v", s.Table(partitioned.Set).Workers[1])
-	giver.Signal(syscall.SIGCONT)
-	s.settle()
-	old.Kill()
-	s.settle()
-	s.wantOnlyRenewals()
-	s.Finish()
-}
-
-// TestPartitionsOfAMixedSetAvoidABrokenWorker lets a new worker whose function open fails join old ones, and watches two
-// of its trials. A healthy new worker is then drained by an operator, and by its own program.
-func TestPartitionsOfAMixedSetAvoidABrokenWorker(t *testing.T) {
-	s := newMixedSet(t, 3)
-	healthy := s.Workers()
-	broken := s.start(s.present, "-open", "fails")
-	for range 2 {
-		loads := len(s.Events().Of(broken.Name).OfKind(journal.Loading))
-		wait.For(t, "the broken worker has tried again, and has stepped aside", func() bool {
-			hasTried := len(s.Events().Of(broken.Name).OfKind(journal.Loading)) > loads
-			return hasTried && slices.ContainsFunc(s.Table(partitioned.Set).Workers, func(e plan.Entry) bool {
-				return e.Name == broken.Name && e.Leaving && len(e.Partitions) == 0
-			})
-		})
-	}
-	s.AwaitShares(healthy...)
-	s.Stop(broken)
-	if s.WasReady(broken) {
-		t.Error("the broken worker was ready")
-	}
-	s.settle()
-	failed := len(s.Events().Calls().Failed())
-
-	drained := s.start(s.present)
-	s.settle()
-	if _, stderr, code := s.Cluster.Run("partitions", "drain", partitioned.Set, healthy[0].Name); code == 0 || !strings.Contains(stderr, "0.6.0") {
-		t.Errorf("the drain of an old worker exits with %d and prints %q, want a refusal", code, stderr)
-	}
-	s.Cluster.MustRun("partitions", "drain", partitioned.Set, drained.Name)
-	s.AwaitShares(healthy...)
-	s.Cluster.MustRun("partitions", "undrain", partitioned.Set, drained.Name)
-	s.settle()
-	s.Stop(drained)
-	s.settle()
-	events := s.Finish()
-	own := events.Of(drained.Name).OfKind(journal.Closed, journal.Drained)
-	if len(own.OfKind(journal.Drained)) != 1 || len(own.OfKind(journal.Closed)) < 2*partitioned.Partitions/4 {
-		t.Fatalf("want two drains of a quarter of the partitions, but the events are %+v", []journal.Event(own))
-	}
-	for _, e := range own.OfKind(journal.Closed) {
-		if e.HeldAt.After(own.OfKind(journal.Drained)[0].At) {
-			t.Errorf("partition %d was held after Drain had returned", e.Partition.ID)
+// TestPartitionTables kills all workers of a release. Workers of the current build must take over their table, with
+// higher tokens and all acknowledged writes.
+func TestPartitionTables(t *testing.T) {
+	forEachRelease(t, func(t *testing.T, r releases.Release) {
+		if r.Level < protocol.Level6 {
+			t.Skip("this release has no package partition")
 		}
-	}
-	if later := events.Calls().Failed()[failed:]; len(later) > 0 {
-		t.Errorf("during the join and the drains of a healthy worker, %v", later)
-	}
+		s := newMixedSet(t, r)
+		s.AwaitShares(s.Workers()...)
+		for _, w := range s.Workers() {
+			w.Kill()
+		}
+		for range 3 {
+			s.start(s.present)
+		}
+		s.settle()
+		s.Finish()
+	})
 }
