@@ -69,7 +69,7 @@ func TestAHaltedReplicaServesNothing(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
 		b.wantCode(b.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
 		s, m := b.server, b.host.replica.machine
-		backups := &backups{server: s, copies: func() Copies { return new(multiraft.Host) }}
+		backups := &backups{server: s, copies: func() Copies { return struct{ Copies }{} }}
 		staleRead, followerRead := newRequest(wireGet(keyIn(0))), newRequest(wireGet(keyIn(0)))
 		staleRead.Consistency = flotillav1.Consistency_STALE
 		staleRead.StalenessMs = 60_000

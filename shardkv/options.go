@@ -119,7 +119,17 @@ type Options struct {
 	Random func() uint64
 	// Manual is true for a server that has no goroutines. The caller drives it with RunOnce.
 	Manual bool
-	Limits Limits
+	// ReadHooks is nil, except in a Manual server.
+	ReadHooks *ReadHooks
+	Limits    Limits
+}
+
+// ReadHooks lets a simulation observe and delay the reads that arrive through Submit. Both functions must be set.
+type ReadHooks struct {
+	// OnOutcome gets the name of each attempt's outcome.
+	OnOutcome func(name string)
+	// Detach takes over a read that would get a goroutine of its own. It may call resume once, at any time.
+	Detach func(request uint64, group raft.GroupID, shard shardmap.ShardID, resume func())
 }
 
 // Limits bounds the work that is done at once. Zero selects the default. Simulations set

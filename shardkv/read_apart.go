@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/readhook"
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
 	"github.com/flotilla-kv/flotilla/internal/flow/admit/admitrpc"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/reads"
@@ -52,7 +51,7 @@ func (r *read) detach(needs reads.Needs) {
 	switch hooks := r.hooks(); {
 	case hooks != nil:
 		r.countGoroutine(1) // The delay stands for a goroutine's wait for a processor.
-		hooks.Detach(func() {
+		hooks.Detach(c.id, r.group.id, c.Shard, func() {
 			defer r.countGoroutine(-1)
 			run()
 		})
@@ -64,11 +63,11 @@ func (r *read) detach(needs reads.Needs) {
 }
 
 // hooks returns the hooks of a simulation, or nil.
-func (r *read) hooks() *readhook.Hooks {
-	if c := r.call; c.server.options.Manual && c.origin != nil {
-		return readhook.Of(c.origin.ctx)
+func (r *read) hooks() *ReadHooks {
+	if r.call.origin == nil {
+		return nil
 	}
-	return nil
+	return r.call.server.options.ReadHooks
 }
 
 func (r *read) countGoroutine(delta int32) {

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/readhook"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // A node detaches a read that is slow or lacks memory. The read has its read index already, but takes its view only when
@@ -50,24 +50,20 @@ func (c *ReadCounts) countOutcome(name string) {
 	}
 }
 
-// hookedRequest is a request that has arrived at a node.
-type hookedRequest struct {
-	n *node
-	q *flotillav1.Request
+// submit hands a request to the node's server, as its gRPC port would.
+func (n *node) submit(q *flotillav1.Request, done func(*flotillav1.Response)) {
+	n.kv.Submit(context.Background(), []*flotillav1.Request{q}, done)
 }
 
-func (r hookedRequest) submit(done func(*flotillav1.Response)) {
-	hooks := &readhook.Hooks{OnOutcome: r.n.w.counts.Reads.countOutcome, Detach: r.delay}
-	r.n.kv.Submit(readhook.With(context.Background(), hooks), []*flotillav1.Request{r.q}, done)
-}
-
-func (r hookedRequest) delay(resume func()) {
-	n, w, wasServed := r.n, r.n.w, r.isServed(r.shards())
+// delayRead is shardkv.ReadHooks.Detach.
+func (n *node) delayRead(request uint64, group raft.GroupID, shard shardmap.ShardID, resume func()) {
+	w, wasServed := n.w, isServedIn(n.kv.ShardStatuses(group), shard)
 	delayMax := [...]time.Duration{1, 30, 100, 300}[w.rng.IntN(4)] * time.Millisecond
 	n.schedule(w.upTo(delayMax), func() {
-		w.note("read resumes", n.num, r.q.GetId(), r.q.GetShard(), nil)
+		w.note("read resumes", n.num, request, uint64(shard), nil)
 		w.counts.Reads.Resumed++
-		if shards := r.shards(); wasServed && shards != nil && !r.isServed(shards) {
+		// The statuses are nil if the replica is gone.
+		if shards := n.kv.ShardStatuses(group); wasServed && shards != nil && !isServedIn(shards, shard) {
 			w.counts.Reads.ResumedAfterMove++
 		}
 		resume()
@@ -75,13 +71,8 @@ func (r hookedRequest) delay(resume func()) {
 	})
 }
 
-// shards returns the shards of the request's replica, or nil if that is gone.
-func (r hookedRequest) shards() []*flotillav1.ShardStatus {
-	return r.n.kv.ShardStatuses(raft.GroupID(r.q.GetGroup()))
-}
-
-func (r hookedRequest) isServed(shards []*flotillav1.ShardStatus) bool {
+func isServedIn(shards []*flotillav1.ShardStatus, shard shardmap.ShardID) bool {
 	return slices.ContainsFunc(shards, func(s *flotillav1.ShardStatus) bool {
-		return s.GetShard() == r.q.GetShard() && (s.GetState() == "owned" || s.GetState() == "exporting")
+		return s.GetShard() == uint64(shard) && (s.GetState() == "owned" || s.GetState() == "exporting")
 	})
 }

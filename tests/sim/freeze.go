@@ -10,6 +10,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardkv"
 )
 
@@ -87,11 +88,16 @@ func (n *node) closeGroup(q *flotillav1.CloseRequest) {
 // not wait for a response.
 func (n *node) callBackup(call func(context.Context, flotillav1.BackupServer)) {
 	var service backupService
-	n.kv.RegisterBackup(&service, func() shardkv.Copies { return n.host })
+	n.kv.RegisterBackup(&service, func() shardkv.Copies { return backupSource{n.host} })
 	canceledCtx, cancel := context.WithCancel(context.Background())
 	cancel()
 	call(canceledCtx, service.BackupServer)
 }
+
+// backupSource implements shardkv.Copies for a cluster without archives.
+type backupSource struct{ *multiraft.Host }
+
+func (backupSource) KeepLog(*flotillav1.KeepLogRequest) error { return nil }
 
 // backupService captures the service that a server registers.
 type backupService struct{ flotillav1.BackupServer }

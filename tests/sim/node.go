@@ -178,6 +178,7 @@ func (n *node) start() {
 
 		AskVoters:  ballotCarrier{n}.askVoters,
 		IsMoveHeld: n.control.isMoveHeld,
+		ReadHooks:  &shardkv.ReadHooks{OnOutcome: w.counts.Reads.countOutcome, Detach: n.delayRead},
 	})
 	w.note("start", n.num, n.boot, uint64(n.id), nil)
 	w.raft.restarted(n)

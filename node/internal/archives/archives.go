@@ -83,7 +83,7 @@ type logKeeper struct {
 	archives *Tracker
 }
 
-// KeepLog implements shardkv.LogKeeper.
+// KeepLog implements shardkv.Copies.
 func (k logKeeper) KeepLog(q *flotillav1.KeepLogRequest) error {
 	mustSave := k.archives.update(q, time.Now())
 	k.Host.KeepLogs(k.archives.Logs(time.Now()))
