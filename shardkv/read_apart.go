@@ -27,7 +27,7 @@ type detachedState struct {
 
 // detachIfSlow detaches a read that needs a goroutine of its own, and reports whether it has.
 func (r *read) detachIfSlow() bool {
-	isSlow := r.attempt.IsLong || r.attempt.IsSlow
+	isSlow := r.attempt.IsLong || r.attempt.NeedsGoroutine
 	if isSlow {
 		r.detach(reads.Needs{})
 	}

@@ -64,7 +64,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-reads-a-locked-key",
 			breaks:  "a read returns no value that a decided transaction has replaced",
-			changes: in("shardkv/internal/reads/frame.go", "o.Kind == unhindered", "o.Kind == unhindered || o.Kind == Locked"),
+			changes: in("shardkv/internal/reads/frame.go", "o.Kind == noObstacle", "o.Kind == noObstacle || o.Kind == Locked"),
 			killers: by(server, "TestAFrameWaitsForNoLock"),
 		},
 		{
@@ -205,13 +205,13 @@ func spreadMutants() []*mutant {
 		{
 			name:    "spread-read-ignores-locks",
 			breaks:  "a read returns no value that a decided transaction has replaced",
-			changes: in("shardkv/internal/reads/ops.go", "if o.Kind != unhindered {", "if o.Kind != unhindered && (o.Kind != Locked || r.layout != spreadOut) {"),
+			changes: in("shardkv/internal/reads/ops.go", "if o.Kind != noObstacle {", "if o.Kind != noObstacle && (o.Kind != Locked || r.layout != spreadOut) {"),
 			killers: by(server, "TestASpreadRequestWaitsForNoLock"),
 		},
 		{
 			name:    "spread-read-of-a-shard-that-is-gone",
 			breaks:  "at most one group serves a shard",
-			changes: in("shardkv/internal/reads/ops.go", "if o.Kind != unhindered {", "if o.Kind != unhindered && (o.Kind != notServed || r.layout != spreadOut) {"),
+			changes: in("shardkv/internal/reads/ops.go", "if o.Kind != noObstacle {", "if o.Kind != noObstacle && (o.Kind != notServed || r.layout != spreadOut) {"),
 			killers: by(server, "TestASpreadRequestWithAShardOfAnotherGroup"),
 		},
 		{

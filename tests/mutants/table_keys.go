@@ -217,7 +217,7 @@ func readRuleMutants() []*mutant {
 		{
 			name:    "rule-only-the-first-lock-counts",
 			breaks:  "a stale read waits for each lock that is too old",
-			changes: in("shardkv/internal/reads/source.go", "return obstacle.Kind == unhindered", "return false"),
+			changes: in("shardkv/internal/reads/source.go", "return obstacle.Kind == noObstacle", "return false"),
 			killers: by("./shardkv", "TestAStaleReadChecksEachLock"),
 		},
 		{

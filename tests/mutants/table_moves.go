@@ -69,7 +69,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "scan-ignores-a-lock",
 			breaks:  "a scan of several shards does not read a key that a transaction has locked",
-			changes: in("shardkv/internal/reads/source.go", "if o.Kind != unhindered {", "if o.Kind != unhindered && o.Kind != Locked {"),
+			changes: in("shardkv/internal/reads/source.go", "if o.Kind != noObstacle {", "if o.Kind != noObstacle && o.Kind != Locked {"),
 			killers: by(shardkv, "TestAScanStopsBeforeALock"),
 		},
 		{

@@ -86,7 +86,7 @@ func scanMutants() []*mutant {
 		{
 			name:    "merged-page-reads-a-shard-that-has-left",
 			breaks:  "a merged page does not cover a shard that was handed off",
-			changes: in("shardkv/internal/reads/source.go", "if o.Kind != unhindered {", "if o.Kind != unhindered && o.Kind != notServed {"),
+			changes: in("shardkv/internal/reads/source.go", "if o.Kind != noObstacle {", "if o.Kind != noObstacle && o.Kind != notServed {"),
 			killers: by(shardkv, "TestAMergedScanStopsBeforeAShardThatHasLeft"),
 		},
 		{

@@ -10,19 +10,44 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
+// This file applies the entries of a move at its target. The target builds a copy of the shard in four steps:
+//
+//  1. beginImport creates an empty copy.
+//  2. applyPage adds the source's data: first a scan of the whole shard (chunks), and then the current state of what
+//     clients have changed meanwhile (changes). The source serves the shard during this step.
+//  3. activate begins to serve the copy, after the source has stopped (the hand-off).
+//  4. applyVerification records that the copy was read back, so that the source may delete its own.
+//
+// Two invariants make this safe:
+//
+//   - Import.Digest is the digest of exactly what the copy holds. So whatever overwrites or deletes a record first subtracts
+//     the old one. Step 3 can then compare the two copies without reading them, which keeps the pause short.
+//   - Each entry names the position at which it continues the import. A new leader may repeat an entry of the old one, and
+//     the repetition is refused because the position has moved on.
+
+// These refusals are part of what released feature levels answer, so their texts are frozen; see "What is frozen".
+const (
+	// wrongPositionText refuses an entry that does not continue the import at its current position.
+	wrongPositionText = "shard %d stands elsewhere"
+	// copyDiffersText refuses to delete the source's copy, because the target's stored copy differs from it.
+	copyDiffersText = "shard %d is stored otherwise than it was handed off"
+)
+
 // beginImport creates an empty copy of the shard. It deletes the copy of any earlier attempt.
 func (m *Machine) beginImport(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer {
-	sameMove := sh.State == ShardImporting && sh.Migration == c.ID
+	isSameMove := sh.State == ShardImporting && sh.Migration == c.ID
 	switch {
-	case sameMove && sh.importState.Attempt == c.Attempt:
+	case isSameMove && sh.importState.Attempt == c.Attempt:
+		// The entry is a repetition.
 		return new(Answer)
-	case sameMove && sh.importState.Attempt > c.Attempt:
+	case isSameMove && sh.importState.Attempt > c.Attempt:
 		return refuseInvalid("shard %d is at attempt %d", sh.ID, sh.importState.Attempt)
-	case sameMove:
+	case isSameMove:
 		m.deleteCopy(b, sh)
 	case sh.State != ShardAbsent:
 		return refuseInvalid("shard %d is %s in migration %d", sh.ID, sh.describe(), sh.Migration)
 	case c.ID <= sh.Migration || c.Generation < sh.Generation:
+		// The entry is late: its move was cancelled, or a later one has come and gone.
 		return refuseInvalid("shard %d has seen migration %d and generation %d", sh.ID, sh.Migration, sh.Generation)
 	}
 	m.state.lastIncarnation++
@@ -30,7 +55,7 @@ func (m *Machine) beginImport(b *statestore.Batch, c *MoveEntry, sh *Shard) *Ans
 	sh.Migration = c.ID
 	sh.Peer = c.Peer
 	sh.Incarnation = m.state.lastIncarnation
-	sh.Verification = ByPages
+	sh.Verification = ByPages // The first chunk brings the method that the source has chosen.
 	sh.sessions = newSessions(new(tally))
 	sh.importState = &Import{Generation: c.Generation, Attempt: c.Attempt}
 	m.save(sh)
@@ -56,8 +81,10 @@ func (m *Machine) applyPage(b *statestore.Batch, c *MoveEntry, sh *Shard) (*Answ
 	if c.Kind == MoveChanges {
 		position = &importState.ChangesPosition
 	}
-	if importState.Refused || importState.HasAllChunks != (c.Kind == MoveChanges) || !bytes.Equal(*position, c.From) {
-		return refuseInvalid("shard %d stands elsewhere", sh.ID), nil
+	// All chunks come before all changes.
+	isInPhase := importState.HasAllChunks == (c.Kind == MoveChanges)
+	if importState.Refused || !isInPhase || !bytes.Equal(*position, c.From) {
+		return refuseInvalid(wrongPositionText, sh.ID), nil
 	}
 	if c.Verification == ByDigests && m.state.Level < protocol.Level6 {
 		return refuseInvalid("the page of shard %d needs feature level %d", sh.ID, protocol.Level6), nil
@@ -69,9 +96,11 @@ func (m *Machine) applyPage(b *statestore.Batch, c *MoveEntry, sh *Shard) (*Answ
 	}
 	switch {
 	case c.Kind == MoveChanges:
+		// Each change reads the record that it replaces.
 		prefetchItems(m.replica, sh, c.Items)
 	case !isFirstChunk || !c.Done:
-		// A copy that fits into one chunk is too small for files of its own.
+		// Chunks arrive in key order, so the store can write them straight to table files. A copy that fits into one
+		// chunk is too small for that.
 		b.Bulk()
 	}
 	for i := range c.Items {
@@ -114,6 +143,7 @@ func (m *Machine) importItem(b *statestore.Batch, sh *Shard, item *MoveItem) err
 	return errUnknownItem
 }
 
+// importKeyItem stores a key's record as the source has it. If stored is nil, the source has deleted the key.
 func (m *Machine) importKeyItem(b *statestore.Batch, sh *Shard, key, stored []byte) error {
 	m.scratch.key = AppendValueKey(m.scratch.key[:0], sh.ID, sh.Incarnation, key)
 	storeKey := m.scratch.key
@@ -135,6 +165,7 @@ func (m *Machine) importKeyItem(b *statestore.Batch, sh *Shard, key, stored []by
 	if err != nil {
 		return err
 	}
+	// Keep up what the group knows about the pages of large values, as a client's write would.
 	if r.Type == typeCleanup {
 		sh.cleanups.add(string(key))
 	}
@@ -153,6 +184,8 @@ func (m *Machine) importKeyItem(b *statestore.Batch, sh *Shard, key, stored []by
 // can temporarily exceed sessionAnswersMax.
 const importedAnswersMax = 3 * sessionAnswersMax
 
+// importAnswer stores the recorded answer to a client's write. Answers move with their shard, so that a write which the
+// client retries at the target does not take effect again.
 func (m *Machine) importAnswer(b *statestore.Batch, sh *Shard, name, content []byte) error {
 	id, seq, ok := splitAnswerName(name)
 	lowest, n := binary.Uvarint(content)
@@ -161,6 +194,7 @@ func (m *Machine) importAnswer(b *statestore.Batch, sh *Shard, name, content []b
 	}
 	s := sh.sessions.open(id)
 	if _, known := s.find(seq); known || seq < s.lowest {
+		// An answer never changes, and an acknowledged one is no longer needed.
 		return nil
 	}
 	if err := m.acknowledgeImported(b, sh, id, s, lowest); err != nil {
@@ -193,6 +227,7 @@ func (m *Machine) acknowledgeImported(b *statestore.Batch, sh *Shard, id Session
 	return nil
 }
 
+// dropAnswer deletes a stored answer, and takes it out of the digest.
 func (m *Machine) dropAnswer(b *statestore.Batch, sh *Shard, id SessionID, answer keptAnswer) error {
 	storeKey := answerLocation{shard: sh.ID, inc: sh.Incarnation, id: id, slot: answer.slot}.append(nil)
 	content, err := answerContent(b, storeKey)
@@ -217,6 +252,7 @@ func answerContent(b *statestore.Batch, storeKey []byte) ([]byte, error) {
 	return content, err
 }
 
+// dropSession deletes a session that has ended at the source.
 func (m *Machine) dropSession(b *statestore.Batch, sh *Shard, id SessionID) error {
 	s := sh.sessions.get(id)
 	if s == nil {
@@ -232,7 +268,8 @@ func (m *Machine) dropSession(b *statestore.Batch, sh *Shard, id SessionID) erro
 	return nil
 }
 
-// clearImported clears a span of the copy, as the source did.
+// clearImported clears a span of the copy, as the source did. Unless the span covers all keys, it has to read the records
+// to subtract them from the digest.
 func (m *Machine) clearImported(b *statestore.Batch, sh *Shard, s Span) error {
 	if s.unbounded() {
 		sh.importState.Digest.Keys = Sum{}
@@ -254,11 +291,11 @@ func (m *Machine) clearImported(b *statestore.Batch, sh *Shard, s Span) error {
 	return nil
 }
 
-// activate serves the shard, if the copy equals what was handed off.
+// activate serves the shard, if the copy has all changes up to the hand-off and the same digest as the source's.
 func (m *Machine) activate(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer {
 	importState := sh.importState
 	if !importState.HasAllChunks || importState.Refused || !bytes.Equal(importState.ChangesPosition, c.To) {
-		return refuseInvalid("shard %d stands elsewhere", sh.ID)
+		return refuseInvalid(wrongPositionText, sh.ID)
 	}
 	if importState.Digest != c.Digest {
 		importState.Unequal = true
@@ -266,6 +303,7 @@ func (m *Machine) activate(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer
 		return refuseInvalid("shard %d is not what group %d handed off: %v here, %v there", sh.ID, sh.Peer, importState.Digest, c.Digest)
 	}
 	if m.isTimeAhead() {
+		// The shard's keys would expire too early.
 		return refuseTimeAhead()
 	}
 	importState.writes = c.Writes
@@ -276,6 +314,7 @@ func (m *Machine) activate(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer
 	for _, decision := range c.Decisions {
 		m.storeDecision(b, decision)
 	}
+	// The shard goes on where the source has stopped: its versions keep rising, and its ended sessions stay ended.
 	sh.PauseMicros = c.PauseMicros
 	sh.CopiedBytes = c.Digest.Bytes()
 	sh.Ended = max(sh.Ended, c.Ended)
@@ -336,9 +375,10 @@ func (m *Machine) applyVerification(b *statestore.Batch, c *MoveEntry, sh *Shard
 		setQuarantined(m, sh, false)
 	case MoveVerified:
 		if sh.importState.Unequal && m.state.Level < protocol.Level5 {
-			return refuseInvalid("shard %d is stored otherwise than it was handed off", sh.ID)
+			return refuseInvalid(copyDiffersText, sh.ID)
 		}
 		if sh.Verification == ByPages {
+			// The tombstones only told the comparison which keys clients have deleted since activate.
 			b.DeleteRange(spaceOf(kindTombstone, sh))
 		}
 		sh.Unverified = false

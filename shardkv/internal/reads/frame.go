@@ -45,7 +45,7 @@ func (r *frameRead) answers(s *Source) ([]byte, error) {
 	if !r.hasPrograms {
 		return machine.ReadFrame(s.view, r.commands, s.state.Time, s.clock, func(shard shardmap.ShardID, gets []machine.Op) (machine.Copy, bool, error) {
 			c, o := s.open(shard, &machine.Query{Ops: gets}, noLocks)
-			return c.Copy, o.Kind == unhindered, o.Err
+			return c.Copy, o.Kind == noObstacle, o.Err
 		})
 	}
 	keys := s.newLoader(noLocks)

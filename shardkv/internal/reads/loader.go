@@ -51,7 +51,7 @@ func (l *loader) attach(env *batches.Env) {
 func (l *loader) open(name []byte) (openCopy, Outcome) {
 	l.get[0].Key = name
 	c, o := l.source.open(l.sharding.Shard(name), &machine.Query{Ops: l.get[:]}, l.passes)
-	if o.Kind != unhindered && l.obstacle.Kind != notServed {
+	if o.Kind != noObstacle && l.obstacle.Kind != notServed {
 		l.obstacle = o
 	}
 	l.passedLock = cmp.Or(l.passedLock, c.passedLock)
@@ -70,7 +70,7 @@ func (l *loader) Load(name []byte) (keyspace.Stored, bool, error) {
 		return keyspace.Stored{}, false, nil
 	}
 	c, o := l.open(name)
-	if o.Kind != unhindered {
+	if o.Kind != noObstacle {
 		return keyspace.Stored{}, false, o.Err
 	}
 	r, exists, err := machine.ReadKey(l.source.view, c.Shard, c.Incarnation, name)

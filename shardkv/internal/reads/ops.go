@@ -31,8 +31,8 @@ const (
 	oneShard layout = iota
 	// byShard has a part for each shard. It may be one round of a read of several groups; see changes.go.
 	byShard
-	// spreadOut has one list for all shards. Clients use it at feature level 3, which has no frames. It is refused at any
-	// obstacle, and the caller then sends the operations one by one.
+	// spreadOut has one list for all shards. It is refused at any obstacle, and the caller then sends the
+	// operations one by one.
 	spreadOut
 )
 
@@ -93,7 +93,7 @@ func (r *ops) run(s *Source) Outcome {
 	for i := range r.parts {
 		p := &r.parts[i]
 		c, o := s.open(p.Shard, &p.Query, r.passes(p))
-		if p.IsCheck && p.IsAbsent && (o.Kind == unhindered || o.Kind == Locked) {
+		if p.IsCheck && p.IsAbsent && (o.Kind == noObstacle || o.Kind == Locked) {
 			addPart(response, p).Changed = s.mayHaveAppeared(p)
 			continue
 		}
@@ -101,7 +101,7 @@ func (r *ops) run(s *Source) Outcome {
 			addPart(response, p).Changed = true
 			continue
 		}
-		if o.Kind != unhindered {
+		if o.Kind != noObstacle {
 			return r.stopAt(s, o, p)
 		}
 		a, err := queries.Answer(&p.Query, c.Copy, c.time)
@@ -154,9 +154,9 @@ func addPart(response *flotillav1.Response, p *requests.PartRead) *flotillav1.Tx
 func (r *ops) stopAt(s *Source, o Outcome, blocked *requests.PartRead) Outcome {
 	switch {
 	case o.Kind == Locked:
-		o.Found.IsSingleKey = len(r.parts) == 1 && blocked.Query.IsGet()
+		o.LockFound.IsSingleKey = len(r.parts) == 1 && blocked.Query.IsGet()
 		for _, p := range r.parts {
-			o.Found.Keys = append(o.Found.Keys, *p.Query.Part(p.Shard))
+			o.LockFound.Keys = append(o.LockFound.Keys, *p.Query.Part(p.Shard))
 		}
 	case o.Kind == notServed && r.layout == spreadOut:
 		o.Kind = Locked // The policy leader.Split refuses both alike.

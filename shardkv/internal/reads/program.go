@@ -28,7 +28,7 @@ type program struct {
 }
 
 func effortOf(p *batches.Program) Effort {
-	return Effort{IsSlow: p.HasSlowCommand, IsLong: p.HasSlowCommand && p.IsLengthy}
+	return Effort{NeedsGoroutine: p.HasSlowCommand, IsLong: p.HasSlowCommand && p.IsLengthy}
 }
 
 func (r *program) Prefetch(replica *Replica, p *statestore.Prefetcher) {
@@ -107,7 +107,7 @@ func (r *program) interpret(s *Source, keys *loader, now int64) (answer *machine
 	if !s.attempt.IsLong {
 		keys.pagesLeft = ShortPagesMax
 	}
-	if !s.attempt.IsLong && !s.attempt.IsSlow { // Stop the program if it turns out to take long.
+	if !s.attempt.IsLong && !s.attempt.NeedsGoroutine { // Stop the program if it turns out to take long.
 		env.Space.Confine(func([]byte) bool { return true })
 	}
 	r.IsLongRead = s.attempt.IsLong
@@ -190,9 +190,9 @@ func (r *program) declareUsedKeys(space *keyspace.Space) {
 // waitFor returns the outcome of a run that has met a lock.
 func (r *program) waitFor(keys *loader) Outcome {
 	o := keys.obstacle
-	o.Found.IsSingleKey = len(r.knownKeys) == 1
+	o.LockFound.IsSingleKey = len(r.knownKeys) == 1
 	for _, key := range r.knownKeys {
-		o.Found.Keys = append(o.Found.Keys, machine.TxnPart{Shard: keys.sharding.Shard(key), Compares: []machine.Compare{machine.Exists(key)}})
+		o.LockFound.Keys = append(o.LockFound.Keys, machine.TxnPart{Shard: keys.sharding.Shard(key), Compares: []machine.Compare{machine.Exists(key)}})
 	}
 	return o
 }

@@ -73,8 +73,8 @@ func (r *scan) Prepare(replica *Replica, effort Effort) {
 
 func (r *scan) run(s *Source) Outcome {
 	first, o := s.open(r.shard, &r.query, recentLocks)
-	if o.Kind != unhindered {
-		o.Found.Keys = []machine.TxnPart{*r.query.Part(r.shard)}
+	if o.Kind != noObstacle {
+		o.LockFound.Keys = []machine.TxnPart{*r.query.Part(r.shard)}
 		return o
 	}
 	copies, err := s.openFurther(first.Copy, r.further.Shards, &r.query)

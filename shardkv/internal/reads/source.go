@@ -165,9 +165,9 @@ func (s *Source) open(shard shardmap.ShardID, keys *machine.Query, passes passin
 			c.time = lock.Time
 		case lock != nil && passes&recentLocks != 0 && a.StalenessMs > 0 && s.clock != 0 && lock.Time >= s.clock-a.StalenessMs:
 		default:
-			obstacle = Outcome{Kind: Locked, Found: leader.LockFound{Lock: lock}}
+			obstacle = Outcome{Kind: Locked, LockFound: leader.LockFound{Lock: lock}}
 		}
-		return obstacle.Kind == unhindered
+		return obstacle.Kind == noObstacle
 	})
 	if err != nil {
 		return c, failed(err)
@@ -209,7 +209,7 @@ func (s *Source) openFurther(first machine.Copy, shards []uint32, keys *machine.
 			break
 		}
 		c, o := s.open(shardmap.ShardID(shards[len(copies)-1]), keys, noLocks)
-		if o.Kind != unhindered {
+		if o.Kind != noObstacle {
 			return copies, o.Err
 		}
 		copies = append(copies, c.Copy)
