@@ -25,7 +25,7 @@ import (
 type group struct {
 	id      raft.GroupID
 	server  *Server
-	machine *Machine
+	machine *stateMachine
 	replica *statestore.Replica
 	reads   reads.Replica
 	// committingTime is true while an entry that only advances the time is being committed.

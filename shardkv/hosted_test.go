@@ -14,7 +14,7 @@ import (
 // testReplica is a replica that commits entries as soon as they are proposed.
 type testReplica struct {
 	replica *statestore.Replica
-	machine *Machine
+	machine *stateMachine
 	index   raft.Index
 	// floor is the Floor of the replica's raft.Membership. It is 0 unless the group was forced back into service after
 	// losing its majority.
@@ -25,7 +25,7 @@ type testReplica struct {
 func newTestReplica(t testing.TB, store *statestore.Store, group raft.GroupID, newMachine func(*statestore.Replica) multiraft.StateMachine) *testReplica {
 	t.Helper()
 	h := &testReplica{stateStore: store, replica: store.Replica(raft.ReplicaKey{Group: group, Replica: 1})}
-	h.machine = newMachine(h.replica).(*Machine)
+	h.machine = newMachine(h.replica).(*stateMachine)
 	h.restart(t)
 	return h
 }
@@ -38,7 +38,7 @@ func newReplica(t testing.TB) *testReplica {
 
 func newReplicaOn(t testing.TB, store *statestore.Store) *testReplica {
 	t.Helper()
-	return newTestReplica(t, store, testGroup, func(*statestore.Replica) multiraft.StateMachine { return NewMachine(testGroup) })
+	return newTestReplica(t, store, testGroup, func(*statestore.Replica) multiraft.StateMachine { return newStateMachine(testGroup) })
 }
 
 // restart makes the state machine rebuild its in-memory state from the store.

@@ -63,7 +63,7 @@ func (t *dueSchedule) takeDue(now time.Time, delay func(*group) time.Duration) (
 	t.earliestCheck = now.Add(dueCheckMax)
 	for g, checkAt := range t.nextCheck {
 		if !now.Before(checkAt) {
-			if g.machine.NextDue() == math.MaxInt64 && g.machine.NextOver() == math.MaxInt64 {
+			if g.machine.NextDue() == math.MaxInt64 && g.machine.NextSessionEnd() == math.MaxInt64 {
 				delete(t.nextCheck, g)
 				continue
 			}
@@ -154,7 +154,7 @@ type expiredSessions struct {
 func (s *Server) endSessions(host Host, g *group, now time.Time) {
 	clock := host.GroupClock(g.id)
 	switch {
-	case g.machine.NextOver() > clock || !g.leads():
+	case g.machine.NextSessionEnd() > clock || !g.leads():
 		g.expiredSessions = expiredSessions{}
 	case g.expiredSessions.since.IsZero() || clock < g.expiredSessions.clock:
 		g.expiredSessions = expiredSessions{clock: clock, since: now}
@@ -168,7 +168,7 @@ func (s *Server) endSessions(host Host, g *group, now time.Time) {
 // is left, because one entry ends only a bounded number.
 func (s *Server) endExpired(host Host, g *group, clock int64) {
 	host.ProposeUrgent(g.id, machine.EncodeCommand(&machine.EndSessions{Cutoff: clock}), func(r multiraft.Result) {
-		if r.Err == nil && s.ctx.Err() == nil && g.machine.NextOver() <= clock {
+		if r.Err == nil && s.ctx.Err() == nil && g.machine.NextSessionEnd() <= clock {
 			s.endExpired(host, g, clock)
 		}
 	})

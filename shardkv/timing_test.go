@@ -17,7 +17,7 @@ func TestAGroupIsRarelyCheckedBeforeWorkIsDue(t *testing.T) {
 	groups := make([]*group, 3)
 	// These are the due times of the three groups. 0 means that nothing is due.
 	for i, due := range []time.Duration{time.Minute, 250 * time.Millisecond, 0} {
-		g := &group{id: raft.GroupID(9 - i), machine: NewMachine(raft.GroupID(9 - i))}
+		g := &group{id: raft.GroupID(9 - i), machine: newStateMachine(raft.GroupID(9 - i))}
 		if due > 0 {
 			g.machine.nextDue.Store(start.Add(due).UnixMilli())
 		}

@@ -112,9 +112,6 @@ const (
 	finished
 )
 
-// IsFinished reports whether the request is answered or is being refused.
-func (w *Waiter[H, W]) IsFinished() bool { return w.state == finished }
-
 // Table orders the requests of one group. H and W are the types of the owners of holders and waiters. It is not safe
 // for concurrent use.
 type Table[H, W any] struct {
