@@ -145,7 +145,7 @@ func (o *Owner) open(ctx context.Context) error {
 func (o *Owner) run(ctx context.Context, op ownership.Op, operands [][]byte, keys ...[]byte) (reply.Reply, error) {
 	run := &flotillav1.Run{
 		Args:   ownership.Command{Op: op, ID: o.id, Operands: operands}.Args(),
-		Others: append([][]byte{o.id.Lease(), o.id.Roster()}, keys...),
+		Others: append([][]byte{o.id.Lease(), o.id.KeyList()}, keys...),
 	}
 	result, err := o.client.doOne(ctx, writeRequest(&flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}}))
 	if err != nil {

@@ -190,7 +190,7 @@ func testEtcdOnFullDisks(t *testing.T, n testNode) {
 		succeed(c.Put(c.ctx, &pb.PutRequest{Key: []byte(key), Value: []byte("x"), Lease: id}))(t)
 	}
 	c.put("large", strings.Repeat("x", 100<<10))
-	n.kv.Attach(shardkv.WithRoom(n.host.Load(), func(raft.GroupID) string { return "no space" }))
+	n.kv.Attach(shardkv.WithSpaceCheck(n.host.Load(), func(raft.GroupID) string { return "no space" }))
 	revision := succeed(c.DeleteRange(c.ctx, &pb.DeleteRangeRequest{Key: []byte("large")}))(t).Header.Revision
 	succeed(c.Compact(c.ctx, &pb.CompactionRequest{Revision: revision}))(t)
 	keepAlives := succeed(c.LeaseKeepAlive(c.ctx))(t)

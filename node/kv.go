@@ -70,12 +70,12 @@ func (n *Node) kvOptions() shardkv.Options {
 		},
 		ShardArrived: func(shard shardmap.ShardID, owner shardmap.Assignment) { n.announcer.ShardArrived(shard, owner) },
 
-		Pacer:      n.pacer,
-		LacksRoom:  func() bool { return n.stores.diskSpace.LacksRoom(n.stores.states) },
-		OtherNodes: n.view.OtherNodes,
-		IsMoveHeld: n.view.IsMoveHeld,
-		MovePaused: n.metrics.MovePaused,
-		Logger:     n.logger,
+		Pacer:          n.pacer,
+		LacksDiskSpace: func() bool { return n.stores.diskSpace.LacksRoom(n.stores.states) },
+		OtherNodes:     n.view.OtherNodes,
+		IsMoveHeld:     n.view.IsMoveHeld,
+		MovePaused:     n.metrics.MovePaused,
+		Logger:         n.logger,
 	}
 }
 

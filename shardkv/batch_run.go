@@ -67,7 +67,7 @@ func (b *batchRun) run() {
 		b.fail(g.server.notAdmitted(err))
 		return
 	}
-	b.IsImport = g.machine.closure().Reason == machine.ForImport
+	b.IsImport = g.machine.closedState().Reason == machine.ForImport
 	if b.IsImport && b.CrossesGroups() && b.Fetched == nil {
 		b.catchUp()
 	}
@@ -128,15 +128,15 @@ func (b *batchRun) rewindPrograms(finished []*batches.Program) []*batches.Progra
 
 // interruptions maps the reasons why a program is unfinished to the corresponding values of package leader.
 var interruptions = map[batches.Reason]leader.Interruption{
-	batches.NextBatch:       leader.NextBatch,
-	batches.UsesOtherGroups: leader.UsesOtherGroups,
-	batches.ShardNotServed:  leader.ShardNotServed,
-	batches.NeedsListing:    leader.Suspended,
-	batches.NeedsReceivers:  leader.Suspended,
-	batches.NeedsAnswers:    leader.Suspended,
-	batches.NeedsRoom:       leader.Suspended,
-	batches.ReadFailed:      leader.Suspended,
-	batches.PageMissing:     leader.Suspended,
+	batches.NextBatch:         leader.NextBatch,
+	batches.UsesOtherGroups:   leader.UsesOtherGroups,
+	batches.ShardNotServed:    leader.ShardNotServed,
+	batches.NeedsListing:      leader.Suspended,
+	batches.NeedsReceivers:    leader.Suspended,
+	batches.NeedsAnswers:      leader.Suspended,
+	batches.NeedsAnswerMemory: leader.Suspended,
+	batches.ReadFailed:        leader.Suspended,
+	batches.PageMissing:       leader.Suspended,
 }
 
 // interrupt returns unfinished programs to the leader, and starts to obtain what each of
@@ -158,10 +158,10 @@ func (b *batchRun) interrupt(unfinished []batches.UnfinishedProgram) {
 			c.countReceivers(u.Messages)
 		case batches.NeedsAnswers:
 			c.resolveQuestions()
-		case batches.NeedsRoom:
+		case batches.NeedsAnswerMemory:
 			// Do not wait after a conflict, because the program may be blocking other writes
 			// to its keys.
-			c.awaitRoom(writeNeeds{responseBytes: u.AnswerBytes, mustReserve: true, mustNotWait: u.ConflictCount > 0}, c.resume)
+			c.awaitMemory(writeNeeds{responseBytes: u.AnswerBytes, mustReserve: true, mustNotWait: u.ConflictCount > 0}, c.resume)
 		case batches.ReadFailed:
 			c.answer(g.readFailed(u.Shard, u.Err))
 		case batches.PageMissing:

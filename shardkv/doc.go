@@ -29,9 +29,9 @@
 //   - A moment is a value of a group's hybrid logical clock, which never goes back. Requests and responses
 //     carry it between groups. A cut is the moment at which a backup ends.
 //   - A group is born when it gets its first list of shards. A session's birth is the time of its creation.
-//   - A group is closed while a restore, an import, a standby or a freeze keeps clients out. Its closure
-//     records why. A standby is a cluster that continuously copies another one, and a freeze is an
-//     operator's order to refuse all clients, including those that read.
+//   - A group is closed while a restore, an import, a standby or a freeze keeps clients out. A standby is a
+//     cluster that continuously copies another one, and a freeze is an operator's order
+//     to refuse all clients, including those that read.
 //   - The home of a transaction on several groups is the group that decides it. The other groups are participants.
 //   - A shard moves from a source group to a target group, which pulls its data in pages. The hand-off is
 //     the entry with which the source stops serving the shard. A page is also one stored part of a large
@@ -40,8 +40,7 @@
 //   - An order is an instruction from the config group, which decides which group serves which shard.
 //   - The owner of a request (admit.Owner) is the client connection to which its memory and processor time
 //     are charged. The owner of a shard is the group that serves it.
-//   - Room is memory for a response, and a turn is the use of one of
-//     the node's processors. A group's window limits the total size of its large writes in progress.
+//   - A turn is the use of one of the node's processors.
 //   - A manual server has no goroutines. A simulation drives it with [Server.RunOnce].
 //
 // # The path of a request
@@ -114,14 +113,14 @@
 // another node was admitted at the port where its client connected, and names that
 // connection as its owner. The gate (admit.Gate) decides when a request gets memory or a processor.
 //
-//	userlimits.go     makes the requests of a user wait for its rate
-//	origin.go         identifies the sender of a request, and tracks its memory reservation
-//	read_memory.go    handles a read whose response does not fit in memory
-//	write_memory.go   does the same for a write
-//	read_apart.go     runs reads that wait for memory or a processor, until their caller leaves
-//	batch_admit.go    makes a batch of programs wait for memory and a processor
-//	stream_signs.go   sends keepalives to waiting clients
-//	watch_room.go     reserves memory for large events and pages; watches of nodes never wait
+//	userlimits.go         makes the requests of a user wait for its rate
+//	origin.go             identifies the sender of a request, and tracks its memory reservation
+//	read_memory.go        handles a read whose response does not fit in memory
+//	write_memory.go       does the same for a write
+//	read_detached.go      runs reads that wait for memory or a processor, until their caller leaves
+//	batch_admit.go        makes a batch of programs wait for memory and a processor
+//	stream_keepalives.go  sends keepalives to waiting clients
+//	watch_admission.go    reserves memory for large events and pages; watches of nodes never wait
 //
 // # Damage
 //

@@ -82,9 +82,9 @@ func (x *forwardedCall) run() *flotillav1.Response {
 	defer context.AfterFunc(c.server.ctx, cancel)()
 	callerLimit := q.ReplyBytes
 	defer func() { q.ReplyBytes = callerLimit }() // A filtered scan sends the request again.
-	room, err := x.firstRoom(ctx)
+	replyLimit, err := x.firstReplyLimit(ctx)
 	for err == nil {
-		q.ReplyBytes = uint64(room)
+		q.ReplyBytes = uint64(replyLimit)
 		if callerLimit > 0 {
 			q.ReplyBytes = min(q.ReplyBytes, callerLimit)
 		}
@@ -97,8 +97,8 @@ func (x *forwardedCall) run() *flotillav1.Response {
 		case q.ReplyBytes == callerLimit:
 			return refuseOversizedReply(needed)
 		default:
-			room = max(needed, room) + needed/4 // The values may grow.
-			err = x.reserve(ctx, room)
+			replyLimit = max(needed, replyLimit) + needed/4 // The values may grow.
+			err = x.reserve(ctx, replyLimit)
 		}
 	}
 	return c.server.notAdmitted(err)
@@ -117,8 +117,8 @@ func (x *forwardedCall) timeout() time.Duration {
 	return timeout
 }
 
-// firstRoom returns the size that the response may have at the first attempt.
-func (x *forwardedCall) firstRoom(ctx context.Context) (bytes int, err error) {
+// firstReplyLimit returns the size that the response may have at the first attempt.
+func (x *forwardedCall) firstReplyLimit(ctx context.Context) (bytes int, err error) {
 	switch origin := x.call.origin; {
 	case !origin.isClient():
 		return math.MaxInt32, nil

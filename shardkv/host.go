@@ -17,11 +17,11 @@ type Host interface {
 	GroupClock(g raft.GroupID) int64
 }
 
-// WithRoom returns a host that checks for disk space. It refuses writes that add data if the function whyFull returns a
+// WithSpaceCheck returns a host that checks for disk space. It refuses writes that add data if the function whyFull returns a
 // reason. They are refused before they enter the log, because an entry in the log must be applied. Deletes, renewals,
 // the groups' own entries, and transactions that have locked their keys continue. whyFull is called for each write and
 // must not block.
-func WithRoom(host Host, whyFull func(raft.GroupID) (why string)) Host {
+func WithSpaceCheck(host Host, whyFull func(raft.GroupID) (why string)) Host {
 	return spaceCheckingHost{Host: host, whyFull: whyFull}
 }
 

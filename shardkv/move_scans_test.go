@@ -51,7 +51,7 @@ func (b *testServer) hasPaused(action func()) bool {
 }
 
 func TestAVoterHurriesForTheCatchUpAndForRoom(t *testing.T) {
-	for _, test := range []struct{ isUrgent, lacksRoom, wantPause bool }{{wantPause: true}, {isUrgent: true}, {lacksRoom: true}} {
+	for _, test := range []struct{ isUrgent, lacksDiskSpace, wantPause bool }{{wantPause: true}, {isUrgent: true}, {lacksDiskSpace: true}} {
 		serveVotedMove(t, protocol.Level6, func(m *votedMove) {
 			m.fillShard()
 			unblock := m.source.blockScans(scansMax)
@@ -70,7 +70,7 @@ func TestAVoterHurriesForTheCatchUpAndForRoom(t *testing.T) {
 			if hasPaused != test.wantPause {
 				t.Errorf("%+v: the scan has paused: %t", test, hasPaused)
 			}
-		}, withPacer, func(o *Options) { o.LacksRoom = func() bool { return test.lacksRoom } })
+		}, withPacer, func(o *Options) { o.LacksDiskSpace = func() bool { return test.lacksDiskSpace } })
 	}
 }
 
@@ -150,7 +150,7 @@ func TestASlowScanIsNotStalled(t *testing.T) {
 		}
 	}, withPacer, func(o *Options) {
 		o.Pacer.NoteRequest()
-		o.LacksRoom = slowDown
+		o.LacksDiskSpace = slowDown
 	})
 }
 
@@ -195,13 +195,13 @@ func (discardedState) Context() context.Context          { return context.Backgr
 func (discardedState) Send(*flotillav1.StatePiece) error { return nil }
 
 func TestABackupHurriesIfTheDiskLacksRoom(t *testing.T) {
-	var lacksRoom atomic.Bool
+	var lacksDiskSpace atomic.Bool
 	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
 		m.fillShard()
 		copies := storeCopies{replica: m.source.host.replica.replica}
 		service := &backups{server: m.source.server, copies: func() Copies { return copies }, snapshotSlots: make(chan struct{}, 1)}
 		for _, isShort := range []bool{false, true} {
-			lacksRoom.Store(isShort)
+			lacksDiskSpace.Store(isShort)
 			hasPaused := m.source.hasPaused(func() {
 				if err := service.ReadState(&flotillav1.ReadStateRequest{ClusterId: "cluster", Group: uint64(m.source.id)}, discardedState{}); err != nil {
 					t.Error(err)
@@ -211,11 +211,11 @@ func TestABackupHurriesIfTheDiskLacksRoom(t *testing.T) {
 				t.Errorf("the disk lacks room: %t; the backup has paused: %t", isShort, hasPaused)
 			}
 		}
-	}, withPacer, func(o *Options) { o.LacksRoom = lacksRoom.Load })
+	}, withPacer, func(o *Options) { o.LacksDiskSpace = lacksDiskSpace.Load })
 }
 
 func TestAVerificationHurriesIfTheDiskLacksRoom(t *testing.T) {
-	for _, lacksRoom := range []bool{false, true} {
+	for _, lacksDiskSpace := range []bool{false, true} {
 		serveVotedMove(t, protocol.Level6, func(m *votedMove) {
 			m.fillShard()
 			unblock := m.target.blockScans(scansMax)
@@ -226,10 +226,10 @@ func TestAVerificationHurriesIfTheDiskLacksRoom(t *testing.T) {
 				unblock()
 				m.target.server.digests.running.Wait()
 			})
-			if hasPaused == lacksRoom {
-				t.Errorf("the disk lacks room: %t; the verification has paused: %t", lacksRoom, hasPaused)
+			if hasPaused == lacksDiskSpace {
+				t.Errorf("the disk lacks room: %t; the verification has paused: %t", lacksDiskSpace, hasPaused)
 			}
 			m.waitDone()
-		}, withPacer, func(o *Options) { o.LacksRoom = func() bool { return lacksRoom } })
+		}, withPacer, func(o *Options) { o.LacksDiskSpace = func() bool { return lacksDiskSpace } })
 	}
 }

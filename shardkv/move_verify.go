@@ -30,7 +30,7 @@ func (v verifier) checkDigest() {
 	paced := pace.CopiesOf(s.options.Pacer).NewScan(s.ctx)
 	paced.IsUrgent = func() bool {
 		status, _ := v.group.machine.currentMoves().FindImport(v.id.Shard)
-		return status.Import.IsAwaited || s.options.lacksRoom()
+		return status.Import.IsAwaited || s.options.lacksDiskSpace()
 	}
 	unreportedBytes := 0
 	onRead := func(bytes int) (err error) {

@@ -98,9 +98,9 @@ type Options struct {
 	// Pacer holds the node's budget for background work. If it is nil, such work never pauses. A Manual server must have
 	// none.
 	Pacer *pace.Pacer
-	// LacksRoom reports whether the disk is nearly full, or the old files that snapshots and views keep take too much of
+	// LacksDiskSpace reports whether the disk is nearly full, or the old files that snapshots and views keep take too much of
 	// it. Backups and scans of moving shards keep such files until they end, so they then no longer pause. It may be nil.
-	LacksRoom func() bool
+	LacksDiskSpace func() bool
 	// OtherNodes returns the other nodes that have a replica of a group. It must be set if Pacer is.
 	OtherNodes func(raft.GroupID) []raft.NodeID
 	// Cores decides how many goroutines answer reads. Zero means GOMAXPROCS.
@@ -164,4 +164,4 @@ func (o *Options) sharding() shardmap.Sharding {
 	return s
 }
 
-func (o *Options) lacksRoom() bool { return o.LacksRoom != nil && o.LacksRoom() }
+func (o *Options) lacksDiskSpace() bool { return o.LacksDiskSpace != nil && o.LacksDiskSpace() }

@@ -24,15 +24,15 @@ import (
 // number of its calls.
 const smallMessageBytes = 1 << 10
 
-// replyRoom describes the memory that is available for the response to a read.
-type replyRoom struct {
+// replyMemory describes the memory that is available for the response to a read.
+type replyMemory struct {
 	// limit is Request.reply_bytes: the largest response that the caller accepts. 0 means unlimited.
 	limit int
 	// reservedBytes is the response size for which the read has reserved memory.
 	reservedBytes int
 }
 
-func (r *replyRoom) exceedsLimit(length int) bool { return r.limit > 0 && length > r.limit }
+func (r *replyMemory) exceedsLimit(length int) bool { return r.limit > 0 && length > r.limit }
 
 // MayAssemble implements machine.MemoryLimiter. Assembling a large value takes milliseconds, so a
 // client's read needs a processor for it.
@@ -43,9 +43,9 @@ func (r *read) MayAssemble(length int) bool {
 // Fits implements machine.MemoryLimiter.
 func (r *read) Fits(length int) bool {
 	switch c := r.call; {
-	case r.room.exceedsLimit(length):
+	case r.memory.exceedsLimit(length):
 		return false
-	case length <= max(smallMessageBytes, r.room.reservedBytes):
+	case length <= max(smallMessageBytes, r.memory.reservedBytes):
 		return true
 	case c.origin.isClient():
 		return c.origin.hasMemoryFor(length)
@@ -61,8 +61,8 @@ func (r *read) reply(response *flotillav1.Response) {
 	case r.call.IfHeld != leader.Skip: // Only a frame can do without some of its results.
 		r.awaitResources(reads.Needs{ReplyBytes: length})
 		return
-	case r.room.exceedsLimit(length):
-		response.Frame = frame.Shorten(response.Frame, r.room.limit)
+	case r.memory.exceedsLimit(length):
+		response.Frame = frame.Shorten(response.Frame, r.memory.limit)
 	default:
 		response.Frame = frame.Shorten(response.Frame, min(r.call.origin.client.Allowance(), admit.AllowanceMax))
 	}
@@ -74,7 +74,7 @@ func (r *read) awaitResources(needs reads.Needs) {
 	c, wasLong := r.call, r.attempt.IsLong
 	r.attempt.IsLong = true
 	switch {
-	case r.room.exceedsLimit(needs.ReplyBytes):
+	case r.memory.exceedsLimit(needs.ReplyBytes):
 		c.answer(refuseOversizedReply(needs.ReplyBytes))
 	case needs.ReplyBytes == 0 || c.origin.isClient():
 		r.detach(needs)
@@ -90,7 +90,7 @@ func (r *read) awaitResources(needs reads.Needs) {
 func (r *read) limitBatchResponse(response *flotillav1.Response) *flotillav1.Response {
 	switch length := requests.ResponseBytes(response); {
 	case response.Code != flotillav1.Code_OK:
-	case r.room.exceedsLimit(length):
+	case r.memory.exceedsLimit(length):
 		return refuseOversizedReply(length)
 	case r.call.lacksMemoryFor(length):
 		return r.call.refuseForMemory()

@@ -80,7 +80,7 @@ func (s *Server) Stats() Stats {
 		if backupTime := g.(*group).machine.lastBackupAt.Load(); backupTime > 0 { // Skip a new group, which the next backup will include.
 			oldestBackupAt = min(oldestBackupAt, backupTime)
 		}
-		if copiedUpTo := g.(*group).machine.closure().CompleteUntil; copiedUpTo != 0 {
+		if copiedUpTo := g.(*group).machine.closedState().CompleteUntil; copiedUpTo != 0 {
 			stats.SourceLag = max(stats.SourceLag, time.Millisecond, s.now().Sub(time.UnixMilli(copiedUpTo)))
 		}
 		stats.ExpiryLag = max(stats.ExpiryLag, time.Duration(g.(*group).machine.expiryLag.Load()))

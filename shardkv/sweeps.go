@@ -18,7 +18,7 @@ const (
 )
 
 // sweep removes the expired fields of hashes, and the expired leases of virtual etcds (etcd stores that
-// Flotilla emulates in its keys), if this node leads their group. It passes the rosters of owners to the reaper. A
+// Flotilla emulates in its keys), if this node leads their group. It passes the key lists of owners to the reaper. A
 // sweep may fail or be skipped, because the state machine reports the key again.
 func (s *Server) sweep(g *group, keys [][]byte) {
 	host := s.host.Load()
@@ -26,7 +26,7 @@ func (s *Server) sweep(g *group, keys [][]byte) {
 		return
 	}
 	for _, key := range keys {
-		if id, isRoster := ownership.OfRoster(key); isRoster {
+		if id, isKeyList := ownership.OfKeyList(key); isKeyList {
 			s.reaper.OnDue(id)
 			continue
 		}
@@ -59,8 +59,8 @@ func (s *Server) sweep(g *group, keys [][]byte) {
 type leaderTerm struct {
 	term         raft.Term
 	firstBatchAt int64
-	// closure says whether and why the group was closed to clients at that time.
-	closure *machine.Closure
+	// closed says whether and why the group was closed to clients at that time.
+	closed *machine.ClosedState
 }
 
 // firstBatchTime returns the time of the first batch that this node has run in the current
@@ -70,8 +70,8 @@ type leaderTerm struct {
 func (g *group) firstBatchTime(now int64) int64 {
 	term, _ := g.leadership()
 	r := g.leaderTerm.Load()
-	if closure := g.machine.closure(); r == nil || r.term != term || r.firstBatchAt > now || r.closure != closure {
-		r = &leaderTerm{term, now, closure}
+	if closed := g.machine.closedState(); r == nil || r.term != term || r.firstBatchAt > now || r.closed != closed {
+		r = &leaderTerm{term, now, closed}
 		g.leaderTerm.Store(r)
 	}
 	return r.firstBatchAt

@@ -44,7 +44,7 @@ func (s *openWatches) add(w *watch) *flotillav1.WatchResponse {
 	if s.closed {
 		return watchRefusal(stopping())
 	}
-	if err := w.room.owner.Reserve(watchBytes + w.Bytes()); err != nil {
+	if err := w.admission.owner.Reserve(watchBytes + w.Bytes()); err != nil {
 		return watchRefusal(busy("%v", err))
 	}
 	watches := s.forGroup(w.group)
@@ -87,7 +87,7 @@ func (gw *groupWatches) wakeOnCommits(commits *subscribers) {
 
 func (s *openWatches) remove(w *watch) {
 	defer s.running.Done()
-	w.room.owner.Release(watchBytes + w.Bytes())
+	w.admission.owner.Release(watchBytes + w.Bytes())
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	entry := s.byGroup[w.group]

@@ -29,10 +29,10 @@ import (
 // The window limits the total size of a group's large writes in progress. Large requests from the clients
 // of the gRPC port also wait for it. The node's other ports, such as the Redis port, have their own windows.
 
-// writeRoom describes the memory that is available for the response to a write.
-type writeRoom struct {
-	replyRoom
-	// timeout is the time limit of a write that need not wait for room. patience is the limit of one that must,
+// writeMemory describes the memory that is available for the response to a write.
+type writeMemory struct {
+	replyMemory
+	// timeout is the time limit of a write that need not wait for memory. patience is the limit of one that must,
 	// counted from the write's arrival.
 	timeout, patience time.Duration
 	// throttled is true if the write has yet to pass the node's throttle, which delays writes while compactions are
@@ -42,7 +42,7 @@ type writeRoom struct {
 	releaseFunc atomic.Pointer[func()]
 }
 
-func (r *writeRoom) init(q *flotillav1.Request, origin *origin) {
+func (r *writeMemory) init(q *flotillav1.Request, origin *origin) {
 	r.limit = int(min(q.GetReplyBytes(), math.MaxInt32))
 	r.timeout = serverTimeout(q.GetTimeoutMs())
 	r.patience = r.timeout
@@ -51,7 +51,7 @@ func (r *writeRoom) init(q *flotillav1.Request, origin *origin) {
 	}
 }
 
-func (r *writeRoom) release() {
+func (r *writeMemory) release() {
 	if r.releaseFunc.Load() == nil {
 		return
 	}
@@ -66,7 +66,7 @@ func (c *call) largeResultBytes(command machine.Command) int {
 	if command == nil {
 		return 0
 	}
-	if c.owner == 0 && c.room.limit == 0 {
+	if c.owner == 0 && c.memory.limit == 0 {
 		return 0
 	}
 	if length := machine.ExpectedResults(command, c.group.lookUp); length > admit.AllowanceMax {
@@ -85,7 +85,7 @@ func (g *group) lookUp(shard shardmap.ShardID, key []byte) []byte {
 	return record
 }
 
-// startWithLargeResults starts operations once there is room for a response of the given
+// startWithLargeResults starts operations once there is memory for a response of the given
 // length.
 func (c *call) startWithLargeResults(r *requests.Request, length int) {
 	needs := writeNeeds{responseBytes: length, windowBytes: length, mustReserve: c.origin.isClient()}
@@ -100,7 +100,7 @@ func (c *call) startWithLargeResults(r *requests.Request, length int) {
 		_, isPrepare := r.Txn.Command.(*machine.Prepare)
 		needs.mustNotWait = isPrepare && !r.Txn.WaitsForLocks
 	}
-	c.awaitRoom(needs, c.startLater(r))
+	c.awaitMemory(needs, c.startLater(r))
 }
 
 // largeRequestBytes is the size above which the write of a client waits for the group's window.
@@ -115,9 +115,9 @@ func (c *call) isLargeRequest(r *requests.Request) bool {
 // startLargeRequest starts a write once it fits into the group's window. It keeps the memory of its message meanwhile.
 func (c *call) startLargeRequest(r *requests.Request) {
 	if deadline, ok := c.origin.ctx.Deadline(); ok { // The request does not know how long it has waited for admission.
-		c.room.patience = min(c.room.patience, time.Until(deadline))
+		c.memory.patience = min(c.memory.patience, time.Until(deadline))
 	}
-	c.awaitRoom(writeNeeds{windowBytes: min(c.Bytes, admit.WindowPartMax)}, c.startLater(r))
+	c.awaitMemory(writeNeeds{windowBytes: min(c.Bytes, admit.WindowPartMax)}, c.startLater(r))
 }
 
 // isThrottled reports whether a request has to wait because the store's compactions are behind. Small writes are exempt,
@@ -160,21 +160,21 @@ type writeNeeds struct {
 	mustNotWait bool
 }
 
-// FitsAnswer implements batches.Room.
+// FitsAnswer implements batches.AnswerMemory.
 func (c *call) FitsAnswer(length int) bool {
 	switch {
-	case length <= max(admit.AllowanceMax, c.room.reservedBytes):
+	case length <= max(admit.AllowanceMax, c.memory.reservedBytes):
 		return true
-	case c.room.exceedsLimit(length):
+	case c.memory.exceedsLimit(length):
 		return false
 	}
 	return !c.origin.isClient() || c.origin.hasMemoryFor(length)
 }
 
-// awaitRoom calls the function proceed once there is room for the response, or refuses the write.
-func (c *call) awaitRoom(needs writeNeeds, proceed func()) {
+// awaitMemory calls the function proceed once there is memory for the response, or refuses the write.
+func (c *call) awaitMemory(needs writeNeeds, proceed func()) {
 	s, length := c.server, needs.responseBytes
-	if c.room.exceedsLimit(length) {
+	if c.memory.exceedsLimit(length) {
 		c.answer(refuseOversizedReply(length))
 		return
 	}
@@ -182,28 +182,28 @@ func (c *call) awaitRoom(needs writeNeeds, proceed func()) {
 		proceed()
 		return
 	}
-	c.room.release()
-	c.prolong(c.room.patience + c.room.timeout)
+	c.memory.release()
+	c.prolong(c.memory.patience + c.memory.timeout)
 	if !s.runners.run(func() {
-		if err := c.takeRoom(needs); err != nil {
+		if err := c.reserveMemory(needs); err != nil {
 			c.answer(s.notAdmitted(err))
 		}
 		if c.answered.Load() {
-			c.room.release()
+			c.memory.release()
 			return
 		}
-		c.prolong(min(c.room.timeout+limits.ExtraTime(length), c.room.patience-time.Since(c.arrivedAt)))
+		c.prolong(min(c.memory.timeout+limits.ExtraTime(length), c.memory.patience-time.Since(c.arrivedAt)))
 		proceed()
 	}) {
 		c.answer(stopping())
 	}
 }
 
-// takeRoom waits for the throttle, the memory reservation and the window. The caller must
-// release the room, even after an error.
-func (c *call) takeRoom(needs writeNeeds) (err error) {
+// reserveMemory waits for the throttle, the memory reservation and the window. The caller must
+// release the memory, even after an error.
+func (c *call) reserveMemory(needs writeNeeds) (err error) {
 	s, length := c.server, needs.responseBytes
-	ctx, cancel := context.WithDeadline(s.ctx, c.arrivedAt.Add(c.room.patience/2)) // The other half is for the commit.
+	ctx, cancel := context.WithDeadline(s.ctx, c.arrivedAt.Add(c.memory.patience/2)) // The other half is for the commit.
 	defer cancel()
 	if needs.mustNotWait {
 		cancel()
@@ -211,7 +211,7 @@ func (c *call) takeRoom(needs writeNeeds) (err error) {
 	var reservation *admit.Reservation
 	var leaveWindow func()
 	c.origin.addWaiting(1) // Keepalives continue until the response, which may take long too.
-	defer c.room.releaseFunc.Store(new(func() {
+	defer c.memory.releaseFunc.Store(new(func() {
 		reservation.End()
 		if leaveWindow != nil {
 			leaveWindow()
@@ -219,8 +219,8 @@ func (c *call) takeRoom(needs writeNeeds) (err error) {
 		c.origin.addWaiting(-1)
 	}))
 	owner := s.options.Gate.ByTag(c.owner)
-	if c.room.throttled {
-		c.room.throttled = false
+	if c.memory.throttled {
+		c.memory.throttled = false
 		if err := cmp.Or(owner, s.options.Gate.Anonymous()).Pass(ctx, &s.throttle, c.Bytes); err != nil {
 			return err
 		}
@@ -228,7 +228,7 @@ func (c *call) takeRoom(needs writeNeeds) (err error) {
 	if needs.mustReserve {
 		c.releaseMessage() // A call must not hold one reservation while it waits for another.
 		reservation, err = admitrpc.Take(admit.WithOwner(ctx, owner), reservationBytes(owner, c.Bytes, length))
-		c.room.reservedBytes = length + length/4 // The values may grow.
+		c.memory.reservedBytes = length + length/4 // The values may grow.
 	}
 	if err == nil && needs.windowBytes > 0 {
 		leaveWindow, err = owner.Enter(ctx, &c.group.largeWrites, needs.windowBytes)

@@ -37,9 +37,9 @@ func (c *Cluster) Reshard(ctx context.Context, to shardmap.Sharding) (*Resharded
 	c.copies++
 	// No real group has such a high ID.
 	g := &group{replica: c.store.Replica(raft.ReplicaKey{Group: math.MaxUint32, Replica: c.copies})}
-	contents := &Cluster{revisionIncrement: c.revisionIncrement, revisionMin: c.revisionMin, hash: to.Hash, owners: make([]owner, to.Shards)}
+	contents := &Cluster{revisionIncrement: c.revisionIncrement, revisionMin: c.revisionMin, hash: to.Hash, owners: make([]shardOwner, to.Shards)}
 	for shard := range contents.owners {
-		contents.owners[shard] = owner{group: g, record: machine.ShardRecord{Incarnation: copyIncarnation}}
+		contents.owners[shard] = shardOwner{group: g, record: machine.ShardRecord{Incarnation: copyIncarnation}}
 	}
 	r := &Resharded{source: c, contents: contents, group: g}
 	r.pending = Changes{Names: make(map[shardmap.ShardID]map[string]struct{}), Whole: make(map[shardmap.ShardID]bool)}

@@ -77,7 +77,7 @@ func importMutants() []*mutant {
 		{
 			name:    "complete-import-is-cleared",
 			breaks:  "the abandon command deletes no keys after the import is complete",
-			changes: in(machine+"load.go", "case closure.OpensSoon:", "case false:"),
+			changes: in(machine+"load.go", "case closed.OpensSoon:", "case false:"),
 			killers: by(virtual, "TestAFinishDuringAnAbandon"),
 		},
 		{

@@ -64,7 +64,7 @@ func moveMutants() []*mutant {
 			name:    "watermarks-do-not-move-with-shard",
 			breaks:  "a write of a compacted session is not applied again after its shard has moved",
 			changes: in("shardkv/internal/machine/watermark.go", "== nil && id.Birth >= sh.Ended {", "== nil && false {"),
-			killers: by(machine, "TestAFoldedSessionIsOneRecord"),
+			killers: by(machine, "TestACompactedSessionIsOneRecord"),
 		},
 		{
 			name:    "scan-ignores-a-lock",

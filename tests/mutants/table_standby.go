@@ -7,7 +7,7 @@ func standbyMutants() []*mutant {
 	const (
 		machine  = "./shardkv/internal/machine"
 		virtual  = "./tests/virtual"
-		closure  = "shardkv/internal/machine/closure.go"
+		closed   = "shardkv/internal/machine/closed.go"
 		backup   = "internal/backup/"
 		standby  = "internal/backup/standby/"
 		exporter = "internal/backup/exporter/"
@@ -16,26 +16,26 @@ func standbyMutants() []*mutant {
 		{
 			name:    "clock-of-standby-not-held",
 			breaks:  "a key does not expire at a standby before its renewal has arrived",
-			changes: in(closure, "return min(time, c.Until)", "return time"),
+			changes: in(closed, "return min(time, c.Until)", "return time"),
 			killers: by(machine, "TestAHeldClockKeepsKeysForTheirRenewal"),
 		},
 		{
 			name:   "anybody-writes-in-an-import",
 			breaks: "only the import writes while it runs",
-			changes: in(closure, "c.Reason == ForImport && protocol.IsImportClient(c.Name, s.ID.Client)",
+			changes: in(closed, "c.Reason == ForImport && protocol.IsImportClient(c.Name, s.ID.Client)",
 				"c.Reason == ForImport"),
 			killers: by(machine, "TestOnlyTheImportWrites"),
 		},
 		{
 			name:    "frozen-group-opened-by-abandon",
 			breaks:  "only a thaw opens a frozen group",
-			changes: in(closure, "closure.Frozen() != (c.Mode == OpenThawed)", "!closure.Frozen() && c.Mode == OpenThawed"),
+			changes: in(closed, "closed.Frozen() != (c.Mode == OpenThawed)", "!closed.Frozen() && c.Mode == OpenThawed"),
 			killers: by(machine, "TestAFrozenGroupKeepsItsKeys"),
 		},
 		{
 			name:    "delayed-load-overwrites-later-one",
 			breaks:  "a load with a lower fencing token does not overwrite a later load",
-			changes: in("shardkv/internal/machine/load.go", "case c.Round < closure.Round:", "case false:"),
+			changes: in("shardkv/internal/machine/load.go", "case c.Round < closed.Round:", "case false:"),
 			killers: by(machine, "TestChangesDeleteAndClear"),
 		},
 		{
@@ -140,7 +140,7 @@ func standbyMutants() []*mutant {
 			name:   "watch-survives-freeze",
 			breaks: "a freeze ends open watches",
 			changes: in("shardkv/watch.go",
-				"err != nil || !closure.Frozen() {", "err != nil || true {"),
+				"err != nil || !closed.Frozen() {", "err != nil || true {"),
 			killers: by(virtual, "TestAFreezeEndsWatches"),
 		},
 		{
@@ -170,7 +170,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "thawing-counts-as-frozen",
 			breaks:  "no archive record shows a freeze that is being undone",
-			changes: in("shardkv/backup.go", " && closure.Name != protocol.Thawing", ""),
+			changes: in("shardkv/backup.go", " && closed.Name != protocol.Thawing", ""),
 			killers: by(virtual, "TestAFreezeIsUndoneWithoutTheLocation"),
 		},
 		{

@@ -149,10 +149,10 @@ func undoneMutants() []*mutant {
 			killers: by("./shardkv/internal/machine", "TestTheHomeUndoesOnlyTheSelectedBranch"),
 		},
 		{
-			name:    "trial-misses-earlier-writes",
-			breaks:  "a trial sees the earlier operations of its branch",
-			changes: in("shardkv/internal/machine/trial.go", "f.dropsWrites = i == len(ops)-1", "f.dropsWrites = true"),
-			killers: by("./shardkv/internal/machine", "TestATrialSeesEarlierOperations"),
+			name:    "dry-run-misses-earlier-writes",
+			breaks:  "a dry run sees the earlier operations of its branch",
+			changes: in("shardkv/internal/machine/dry_run.go", "f.dropsWrites = i == len(ops)-1", "f.dropsWrites = true"),
+			killers: by("./shardkv/internal/machine", "TestADryRunSeesEarlierOperations"),
 		},
 		{
 			name:    "txn-commits-a-part",

@@ -214,15 +214,15 @@ func ownerMutants() []*mutant {
 		},
 		{
 			name:    "owners-failed-removal-is-forgotten",
-			breaks:  "a key leaves the roster only after it was removed",
+			breaks:  "a key leaves the key list only after it was removed",
 			changes: in("shardkv/internal/owners/reaper.go", "names...); err != nil {\n\t\treturn nil, err", "names...); err != nil {\n\t\treturn entries, err"),
 			killers: by(owners, "TestAGroupThatIsDownDelaysOnlyItsKeys"),
 		},
 		{
 			name:    "owners-pruning-ignores-stamps",
-			breaks:  "a key that is written during a pruning stays in the roster",
+			breaks:  "a key that is written during a pruning stays in the key list",
 			changes: in(commands, "bytes.Equal(stamp, entry[1])", "stamp != nil"),
-			killers: by(owners, "TestARosterForgetsDeletedKeys"),
+			killers: by(owners, "TestAKeyListForgetsDeletedKeys"),
 		},
 		{
 			name:    "owners-share-a-number",

@@ -215,7 +215,7 @@ func verificationMutants() []*mutant {
 		{
 			name:    "window-goes-on-behind-a-lost-chunk",
 			breaks:  "after a lost chunk, the copy continues from the applied state",
-			changes: in(window, "\t\tv.window.mustDrain = true\n", ""),
+			changes: in(window, "\t\tv.inflight.mustDrain = true\n", ""),
 			killers: by(moves, "TestAfterALostChunkTheCopyContinuesFromTheAppliedState"),
 		},
 		{

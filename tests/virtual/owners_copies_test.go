@@ -16,7 +16,7 @@ import (
 // copiedOwnerTTL is the TTL of owners whose cluster is copied.
 const copiedOwnerTTL = 6 * time.Second
 
-// fillWithOwnedKeys writes the ordinary key "first", and owned keys. Both the roster and one key have pages.
+// fillWithOwnedKeys writes the ordinary key "first", and owned keys. Both the key list and one key have pages.
 func (r *regions) fillWithOwnedKeys() (ownedKeys uint64) {
 	kv := r.primary.Client()
 	o := mustOwn(r.t, kv, copiedOwnerTTL)

@@ -309,7 +309,7 @@ func TestCopiesOfOwnedKeysHaveNoOwner(t *testing.T) {
 					t.Errorf("with an owner in group %d, the replies to %s and PTTL are %v, want no expiry", group, command.text, replies)
 				}
 			}
-			// The key "second" is in the roster, but gets the expiry of another key.
+			// The key "second" is in the key list, but gets the expiry of another key.
 			mustSucceed(t, errors.Join(o.Put(ctx, "first", nil), o.Put(ctx, "second", nil)))
 			first, err := kv.Get(ctx, "first")
 			mustSucceed(t, err)

@@ -111,7 +111,7 @@ func (k *Key) collection() pagedValue {
 	case KindEtcd:
 		return k.Tables()
 	case KindOwnership:
-		return k.Roster()
+		return k.KeyList()
 	}
 	return k.Stream()
 }
@@ -296,7 +296,7 @@ func (k *Key) removeIfExpired() {
 }
 
 // CopyTo copies the value and expiry of k, which must exist, to another key. If k has expiring fields, the other key
-// must support them; see FieldsMayExpire. The copy of an owned key has no expiry, because it is in no owner's roster.
+// must support them; see FieldsMayExpire. The copy of an owned key has no expiry, because it is in no owner's key list.
 func (k *Key) CopyTo(dst *Key) {
 	k.load()
 	if k.pagesID != 0 && dst == k {

@@ -4,7 +4,7 @@ import "encoding/binary"
 
 // Tables is the value of a key of KindEtcd, which holds the data of one emulated etcd cluster. It consists of two
 // ordered maps and a small header, the head. It always has pages, and exists even if it is empty. It is opaque to Redis
-// commands. The roster of an owner has the same form.
+// commands. The key list of an owner has the same form.
 type Tables struct {
 	key       *Key
 	large     *largeValue
@@ -15,8 +15,8 @@ type Tables struct {
 // Tables returns the value of a key of KindEtcd. If the key does not exist, SetHead creates it.
 func (k *Key) Tables() *Tables { return open(k, KindEtcd, decodeTables) }
 
-// Roster is like Tables, for the list of an owner's keys; see package ownership.
-func (k *Key) Roster() *Tables { return open(k, KindOwnership, decodeTables) }
+// KeyList is like Tables, for the list of an owner's keys; see package ownership.
+func (k *Key) KeyList() *Tables { return open(k, KindOwnership, decodeTables) }
 
 // SetOwnerRecord makes the key an owner's lease or reservation, which have no value; see package ownership.
 func (k *Key) SetOwnerRecord(expiry int64) {

@@ -5,11 +5,11 @@
 // An owner has three records in one shard, which no client sees as keys:
 //
 //	lease         has no value. It expires unless the client renews it, and is never created again
-//	roster        lists the keys that the owner has written. It is removed after the last of them
-//	reservation   has no value. It keeps other owners from having the same number, and is removed with the roster
+//	key list      lists the keys that the owner has written. It is removed after the last of them
+//	reservation   has no value. It keeps other owners from having the same number, and is removed with the key list
 //
 // An owned key is an ordinary key whose expiry is a mark, a time that is thousands of years ahead. So whatever replaces
-// or removes an expiry takes the key from its owner, and the roster may list keys that the owner no longer has.
+// or removes an expiry takes the key from its owner, and the key list may list keys that the owner no longer has.
 //
 // # Marks
 //
@@ -34,7 +34,7 @@
 //
 // # Names
 //
-//	lease, roster   keyname.OwnershipPrefix | 'l' or 'r' | ID
+//	lease, key list keyname.OwnershipPrefix | 'l' or 'r' | ID
 //	reservation     keyname.OwnershipPrefix | 'n' | tag
 //	ID              tag | 26 random hexadecimal digits | the TTL in milliseconds, in 16 such digits | the user's name
 //	tag             '{' | the number, in 6 hexadecimal digits, chosen at random | '}'

@@ -27,7 +27,7 @@ const (
 
 	leaseLetter       = 'l'
 	reservationLetter = 'n'
-	rosterLetter      = 'r'
+	keyListLetter     = 'r'
 )
 
 // NewID returns an ID without a TTL and a user. The caller draws the bytes at random.
@@ -66,14 +66,14 @@ func (id ID) Number() Number {
 // Lease returns the stored name of the owner's lease.
 func (id ID) Lease() []byte { return append(append(keyname.OwnershipPrefix(), leaseLetter), id...) }
 
-// Roster returns the stored name of the owner's roster.
-func (id ID) Roster() []byte { return append(append(keyname.OwnershipPrefix(), rosterLetter), id...) }
+// KeyList returns the stored name of the owner's key list.
+func (id ID) KeyList() []byte { return append(append(keyname.OwnershipPrefix(), keyListLetter), id...) }
 
 // OfLease is the inverse of ID.Lease. ok is false for any other name.
 func OfLease(name []byte) (id ID, ok bool) { return ofRecord(name, leaseLetter) }
 
-// OfRoster is the inverse of ID.Roster. ok is false for any other name.
-func OfRoster(name []byte) (id ID, ok bool) { return ofRecord(name, rosterLetter) }
+// OfKeyList is the inverse of ID.KeyList. ok is false for any other name.
+func OfKeyList(name []byte) (id ID, ok bool) { return ofRecord(name, keyListLetter) }
 
 func ofRecord(name []byte, letter byte) (id ID, ok bool) {
 	if !keyname.IsOwnership(name) {
@@ -92,7 +92,7 @@ const (
 	// Open creates an owner. The ID is not complete yet, and the operand is the TTL in milliseconds, in decimal. The reply is
 	// the whole ID, or null if another owner has its number.
 	Open Op = "open"
-	// Put writes a key, and enters it in the roster. The operand is a flotillav1.Put with the key's stored name. The reply
+	// Put writes a key, and enters it in the key list. The operand is a flotillav1.Put with the key's stored name. The reply
 	// is a flotillav1.Result, or null if the owner has ended.
 	Put Op = "put"
 	// End removes the lease, and has the nodes remove the keys. The reply is 1 until they have finished, and then 0.
@@ -101,13 +101,13 @@ const (
 
 // Only nodes send these operations.
 const (
-	// Sweep checks an owner whose roster is due. The reply says what else there is to do.
+	// Sweep checks an owner whose key list is due. The reply says what else there is to do.
 	Sweep Op = "sweep"
-	// List reads the entries of the roster from the name in the operand on. The reply has names and stamps, alternating.
+	// List reads the entries of the key list from the name in the operand on. The reply has names and stamps, alternating.
 	List Op = "list"
 	// Remove deletes those of the keys in its operands that have the owner's mark.
 	Remove Op = "remove"
-	// Forget removes entries from the roster, unless their stamps have changed. The operands are like the reply to List.
+	// Forget removes entries from the key list, unless their stamps have changed. The operands are like the reply to List.
 	Forget Op = "forget"
 )
 

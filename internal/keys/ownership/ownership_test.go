@@ -15,7 +15,7 @@ func TestNames(t *testing.T) {
 	for _, c := range []struct {
 		name      []byte
 		of, other func([]byte) (ID, bool)
-	}{{id.Lease(), OfLease, OfRoster}, {id.Roster(), OfRoster, OfLease}} {
+	}{{id.Lease(), OfLease, OfKeyList}, {id.KeyList(), OfKeyList, OfLease}} {
 		got, ok := c.of(c.name)
 		if _, isOther := c.other(c.name); got != id || !ok || isOther || got.User() != "a}{\x00" {
 			t.Errorf("%q has the ID %q (%v), and is of the other kind: %v", c.name, got, ok, isOther)

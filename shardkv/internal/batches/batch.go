@@ -96,7 +96,7 @@ type UnfinishedProgram struct {
 	Step *keyspace.Step
 	// Messages is set for NeedsReceivers.
 	Messages []keyspace.Message
-	// AnswerBytes is set for NeedsRoom.
+	// AnswerBytes is set for NeedsAnswerMemory.
 	AnswerBytes int
 	// Refusal and TornName are set for PageMissing. TornName is the stored name of the value.
 	Refusal  *machine.Answer
@@ -120,8 +120,8 @@ const (
 	NeedsReceivers
 	// NeedsAnswers means that the program runs again once its Questions are resolved.
 	NeedsAnswers
-	// NeedsRoom means that the program runs again once there is memory for its answer.
-	NeedsRoom
+	// NeedsAnswerMemory means that the program runs again once there is memory for its answer.
+	NeedsAnswerMemory
 	// ReadFailed means that a key could not be read. The program fails with Err.
 	ReadFailed
 	// PageMissing means that the program has found a page missing too often. It fails with Refusal.
@@ -176,8 +176,8 @@ func (b *Batch) Run(interpreter *Interpreter, keys Keys, now int64) (r Result) {
 			r.postpone(b.Programs[i:])
 			r.Entry = b.buildEntry(env.Space, r.DonePrograms, keys)
 			return r
-		case p.Room != nil && !p.Room.FitsAnswer(p.answerBytes()):
-			r.Unfinished = append(r.Unfinished, UnfinishedProgram{Program: p, Reason: NeedsRoom, AnswerBytes: p.answerBytes()})
+		case p.AnswerMemory != nil && !p.AnswerMemory.FitsAnswer(p.answerBytes()):
+			r.Unfinished = append(r.Unfinished, UnfinishedProgram{Program: p, Reason: NeedsAnswerMemory, AnswerBytes: p.answerBytes()})
 			// Count the discarded work too, so that the batch ends soon.
 			entryBytes += p.size()
 			p.Answer = nil

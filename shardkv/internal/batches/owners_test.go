@@ -14,7 +14,7 @@ var someOwner = ownership.NewID([ownership.RandomBytes]byte{1})
 
 // A script can compute names that the request does not declare, so only the check of its changes sees them.
 func TestOnlyTheCommandsOfOwnersChangeTheirRecords(t *testing.T) {
-	for _, name := range [][]byte{someOwner.Lease(), someOwner.Roster()} {
+	for _, name := range [][]byte{someOwner.Lease(), someOwner.KeyList()} {
 		for usesOwner, want := range map[bool]string{false: ReservedNameMessage, true: ""} {
 			p := &Program{UsesOwner: usesOwner, changes: []keyspace.Change{{Key: name}}}
 			p.Answer = new(machine.Answer)

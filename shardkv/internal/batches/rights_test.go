@@ -80,8 +80,8 @@ func isRefusal(text []byte) bool {
 	return bytes.Contains(text, []byte("NOPERM")) || bytes.Contains(text, []byte("The user executing")) || bytes.Contains(text, []byte("ACL permissions"))
 }
 
-// trial runs random programs, and counts how they end.
-type trial struct {
+// rightsCheck runs random programs, and counts how they end.
+type rightsCheck struct {
 	*testing.T
 	*generator
 	world *world
@@ -113,7 +113,7 @@ func TestRandomProgramsKeepToTheirRights(t *testing.T) {
 	// Collect garbage less often. The heap is small, and each collection drops the pooled Lua interpreters.
 	defer debug.SetGCPercent(debug.SetGCPercent(800))
 	interpreter := NewInterpreter(nil, slog.New(slog.NewTextHandler(t.Output(), nil)))
-	r := &trial{T: t, generator: newGenerator(interpreter), world: newWorld(t), succeeded: make(map[*catalog.Entry]bool)}
+	r := &rightsCheck{T: t, generator: newGenerator(interpreter), world: newWorld(t), succeeded: make(map[*catalog.Entry]bool)}
 	startedAt := time.Now()
 	for r.seed = *firstSeedFlag; r.programs < *programsFlag; r.seed++ {
 		r.Rand = rand.New(rand.NewPCG(r.seed, 0))
@@ -142,7 +142,7 @@ func TestRandomProgramsKeepToTheirRights(t *testing.T) {
 	}
 }
 
-func (r *trial) newUsers() (users []*modelUser) {
+func (r *rightsCheck) newUsers() (users []*modelUser) {
 	rules := make(map[string][]string)
 	for i := range usersPerSeed {
 		u := randomUser(r.Rand, fmt.Sprint("user", i))
@@ -160,7 +160,7 @@ func (r *trial) newUsers() (users []*modelUser) {
 
 // round runs a few programs on one space. A twin space runs the same programs without a user, for as long as both
 // spaces have the same contents.
-func (r *trial) round(users []*modelUser) {
+func (r *rightsCheck) round(users []*modelUser) {
 	checker := &rightsChecker{recordingSource: &recordingSource{world: r.world}, copiedMarks: make(map[string]marks)}
 	seed := r.Uint64()
 	env, twin := envOf(checker, worldTime, seed), envOf(&recordingSource{world: r.world}, worldTime, seed)
@@ -206,7 +206,7 @@ func (r *trial) round(users []*modelUser) {
 
 // uncheckedRound runs a program without the checks of its commands, as if every command had undeclared keys. The guard,
 // which checks each access of a key in the keyspace.Space, must then enforce the user's rights alone.
-func (r *trial) uncheckedRound(users []*modelUser) {
+func (r *rightsCheck) uncheckedRound(users []*modelUser) {
 	checker := &rightsChecker{recordingSource: &recordingSource{world: r.world}, copiedMarks: make(map[string]marks)}
 	env, u, program := envOf(checker, worldTime, r.Uint64()), pick(r.Rand, users...), r.program()
 	for i := range program {
@@ -224,7 +224,7 @@ func (r *trial) uncheckedRound(users []*modelUser) {
 	}
 }
 
-func (r *trial) fail(u *modelUser, history []*Program, violation string) {
+func (r *rightsCheck) fail(u *modelUser, history []*Program, violation string) {
 	for _, p := range history {
 		r.Log("program:", programText(p))
 	}
@@ -233,7 +233,7 @@ func (r *trial) fail(u *modelUser, history []*Program, violation string) {
 }
 
 // count adds a program to the statistics. It reports whether the program ran without being refused for lack of a right.
-func (r *trial) count(p *Program) (isAllowed bool) {
+func (r *rightsCheck) count(p *Program) (isAllowed bool) {
 	r.programs++
 	loggedBefore := r.loggedRefusals
 	r.loggedRefusals = 0
@@ -269,7 +269,7 @@ func isError(r machine.Result) bool {
 
 // checkPermissionOutcome explains why a program should have been allowed or refused. It returns "" if the program ended
 // as expected.
-func (r *trial) checkPermissionOutcome(u *modelUser, p *Program, isAllowed bool) string {
+func (r *rightsCheck) checkPermissionOutcome(u *modelUser, p *Program, isAllowed bool) string {
 	switch {
 	case strings.HasPrefix(p.Answer.Message, "the command failed"):
 		return "it has panicked"

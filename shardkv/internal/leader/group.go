@@ -53,8 +53,8 @@ type Group struct {
 
 // New makes a group without requests.
 func New(id raft.GroupID, replica Replica) *Group {
-	g := &Group{id: id, replica: replica, lockTable: locks.NewTable[owner, *waiter]()}
-	g.programs.lockTable = locks.NewTable[owner, *waiter]()
+	g := &Group{id: id, replica: replica, lockTable: locks.NewTable[lockOwner, *waiter]()}
+	g.programs.lockTable = locks.NewTable[lockOwner, *waiter]()
 	g.fences.table = &g.lockTable
 	g.txns.byNumber = make(map[machine.TxnNumber]*openTxn)
 	return g

@@ -127,7 +127,7 @@ const conflictsBeforeFence = 2
 // addFence makes writes of a program's keys wait until the program is answered.
 func (g *Group) addFence(p *Program) {
 	if p.fence == nil {
-		p.fence = &holder{Owner: owner{refusalText: "commands on the same keys come first"}, IsFence: true}
+		p.fence = &holder{Owner: lockOwner{refusalText: "commands on the same keys come first"}, IsFence: true}
 		g.lockTable.Hold(p.fence)
 	}
 	for _, key := range p.Keys {

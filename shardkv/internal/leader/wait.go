@@ -18,13 +18,13 @@ const (
 
 // The types of the group's lock tables.
 type (
-	table      = locks.Table[owner, *waiter]
-	holder     = locks.Holder[owner, *waiter]
-	tableEntry = locks.Waiter[owner, *waiter]
+	table      = locks.Table[lockOwner, *waiter]
+	holder     = locks.Holder[lockOwner, *waiter]
+	tableEntry = locks.Waiter[lockOwner, *waiter]
 )
 
-// owner identifies who holds a lock. At most one field is set.
-type owner struct {
+// lockOwner identifies who holds a lock. At most one field is set.
+type lockOwner struct {
 	txn   *openTxn
 	batch *Batch
 	// refusalText is set for a moving shard, and for a fence, which holds back writes in favour of a program. It is

@@ -31,7 +31,6 @@
 //   - A stage holds the pages of a value that is being restored, until the entry that stores its key.
 //   - A span is a range of keys. To clear a span is to delete its keys.
 //   - A "space" is the prefix that the stored records of one kind share in a copy.
-//   - A closure is the state of a group that is closed to clients, for example during a restore.
 //   - To settle a shard is to reconcile it with the shard table after a group was recovered from an earlier state.
 //   - Reserved names are the names that no client can choose for a key. Pages, receipts, the keys of Redis databases
 //     other than 0, and the keys of virtual etcds are stored under them. A virtual etcd is a separate key space that is
@@ -43,7 +42,7 @@
 //	record.go, keys.go, answer.go, codes.go                     stored records and answers, and their encoding
 //	machine.go, level.go, time.go                               applies entries, at the group's feature level and time
 //	apply_write.go, effects.go, operations.go, bounds.go        a write, its operations, its limits
-//	trial.go, forecast.go                                       running operations without an effect
+//	dry_run.go, forecast.go                                     running operations without an effect
 //	flush.go, etcd_guard.go                                     what clears and writes must spare
 //	exactly_once.go, session.go, slot.go, watermark.go          sessions and their recorded answers
 //	txn.go, txn_parts.go, txn_lock.go                           transactions on several shards, and the keys that they lock
@@ -59,7 +58,7 @@
 //	copy_pages.go, copy_compare.go                              pages of a shard's copy, and comparing them
 //	contents.go, served.go, load.go                             what a shard holds, and restoring that from a backup
 //	insert.go, stage.go                                         restoring missing keys beside clients
-//	closure.go, standby.go                                      closing a group to clients, and holding its clock back
+//	closed.go, standby.go                                       closing a group to clients, and holding its clock back
 //	digest.go, copy_digest.go, verification.go                  digests of copies
 //	moves_view.go                                               the group's moves as the drivers see them
 //	history.go, events.go, ring.go, selection.go                recent changes, for watches
@@ -111,7 +110,7 @@
 //  2. Give it an unused number in command.go, and cases in EncodeCommand and decodeCommand. Its type needs isCommand.
 //  3. Apply it in Machine.applyCommand, and refuse it below its level. If it reads or writes values, add it to the check of
 //     the entry's work there.
-//  4. Say in Closure.Refuse whether a closed group takes it. By default it does.
+//  4. Say in ClosedState.Refuse whether a closed group takes it. By default it does.
 //  5. Change keys through the type effects, which tells moves, watches and the expiry index. For a new kind of record,
 //     see keys.go, restore.go and deleteCopy.
 //  6. If it adds data, list it in addsAnyData (shardkv/host.go), so that a full disk refuses it. If it restores keys with
@@ -255,7 +254,7 @@
 // keys before Resolve, so what it found still holds then. Resolve runs the operations at the
 // group's time of Prepare. It creates versions, events for watches and the answer, as a write does.
 // From level 7 on, Prepare can return the results in advance, without their versions; see forecast.go.
-// From level 9 on, it reports the operations that must succeed but would fail; see trial.go.
+// From level 9 on, it reports the operations that must succeed but would fail; see dry_run.go.
 //
 // Decide never locks. It evaluates the home's compares, runs the home's part, and records the
 // answer. From then on the transaction has taken effect. The home's leader repeats Resolve to all
@@ -439,7 +438,7 @@
 //	                                                  | from level 8 on: floor when they last skipped versions uv | ID of the last order to settle uv
 //	                                                  | if one of them is set: name of the backup that is being restored bytes | time of the last backup v
 //	                                                  | name of the last backup that was restored bytes | from level 5 on: followed archive bytes
-//	                                                  | if it is closed, but not for a restore: the other fields of its Closure
+//	                                                  | if it is closed, but not for a restore: the other fields of its ClosedState
 //	'h'                                               the applied index at which a recovery has last deleted keys: uv
 //	                                                  | end of the backlog uv | count uv | each: diverged shard uv, version uv
 //	's' shard 4                                       a shard: state 1 | generation uv | incarnation uv

@@ -174,7 +174,7 @@ func (m *Machine) applyFrameCommand(b *statestore.Batch, c frame.Command, memory
 	if isLarge, err := m.returnsLargeValue(b, sh, ops); isLarge || err != nil {
 		return false, err
 	}
-	if m.state.Level >= protocol.Level9 && needsTrial(ops) {
+	if m.state.Level >= protocol.Level9 && needsDryRun(ops) {
 		x := m.scratch.effectsOn(b, sh, m.state.Time, m)
 		failure, err := x.try(ops)
 		m.scratch.workBytes += x.bytesRead

@@ -84,4 +84,4 @@ func TestLongSpanOverlap(t *testing.T)             { TestSpanOverlap(t) }
 func TestLongSlotsAgainstASet(t *testing.T)        { TestSlotsAgainstASet(t) }
 func TestLongManyOpenAnswers(t *testing.T)         { TestManyOpenAnswers(t) }
 
-func TestLongFoldedWritesTakeEffectOnce(t *testing.T) { TestFoldedWritesTakeEffectOnce(t) }
+func TestLongCompactedWritesTakeEffectOnce(t *testing.T) { TestCompactedWritesTakeEffectOnce(t) }

@@ -76,12 +76,12 @@ func (l *loss) distrusts(entry raft.Index, shard shardmap.ShardID, c Compare) bo
 	return hasDiverged && c.Target == compareVersion && c.Version > lastVersion
 }
 
-// spread lets all shards of a command diverge if it has a compare or a trial in a diverged shard, because its outcome
+// spread lets all shards of a command diverge if it has a compare or a dry run in a diverged shard, because its outcome
 // may differ from that at the lost replicas.
 func (l *loss) spread(entry raft.Index, p *partsRun) {
 	comparesDiverged := func(part TxnPart) bool {
 		_, hasDiverged := l.diverged[part.Shard]
-		return hasDiverged && (len(part.Compares) > 0 || needsTrial(part.Ops) || needsTrial(part.Otherwise))
+		return hasDiverged && (len(part.Compares) > 0 || needsDryRun(part.Ops) || needsDryRun(part.Otherwise))
 	}
 	if !l.isInBacklog(entry) || !slices.ContainsFunc(p.parts, comparesDiverged) {
 		return

@@ -17,10 +17,10 @@ func TestOwnersAtBothLevels(t *testing.T) {
 		r := newRig(t)
 		r.assignShards(t, epoch, 1)
 		r.applyOne(t, epoch, &RaiseLevel{Level: level})
-		putRoster := Op{Kind: OpPut, Key: id.Roster(), Type: typeOwnership}
-		versions := r.applyOne(t, epoch, plain(0, putRoster, putRoster)).Results
+		putKeyList := Op{Kind: OpPut, Key: id.KeyList(), Type: typeOwnership}
+		versions := r.applyOne(t, epoch, plain(0, putKeyList, putKeyList)).Results
 		if differ := versions[0].Version != versions[1].Version; differ != supportsOwners {
-			t.Errorf("at level %d, two writes of a roster have different versions: %v", level, differ)
+			t.Errorf("at level %d, two writes of a key list have different versions: %v", level, differ)
 		}
 		r.applyOne(t, epoch, plain(0, Op{Kind: OpPut, Key: []byte("owned"), ExpireAt: id.Number().Mark([]byte("owned"))}))
 		if isIndexed := r.machine.nextExpiry != math.MaxInt64; isIndexed == supportsOwners {
@@ -32,13 +32,13 @@ func TestOwnersAtBothLevels(t *testing.T) {
 			t.Errorf("at level %d, an ordinary key that expires in the year 8500 is not in the expiry index", level)
 		}
 		for _, flush := range []Span{{Start: []byte{0}}, {}} {
-			found := r.applyOne(t, epoch, plain(0, putRoster, put("key", ""), Op{Kind: OpClear, Span: flush}, get(string(id.Roster())), get("key"))).Results[3:]
+			found := r.applyOne(t, epoch, plain(0, putKeyList, put("key", ""), Op{Kind: OpClear, Span: flush}, get(string(id.KeyList())), get("key"))).Results[3:]
 			if found[0].Existed != supportsOwners || found[1].Existed {
-				t.Errorf("at level %d, a flush keeps the roster: %v, and a key: %v", level, found[0].Existed, found[1].Existed)
+				t.Errorf("at level %d, a flush keeps the key list: %v, and a key: %v", level, found[0].Existed, found[1].Existed)
 			}
 		}
-		if got := LevelOf([]Op{putRoster}); got != protocol.Level6 {
-			t.Errorf("a roster needs level %d, want 6", got)
+		if got := LevelOf([]Op{putKeyList}); got != protocol.Level6 {
+			t.Errorf("a key list needs level %d, want 6", got)
 		}
 	}
 }

@@ -27,13 +27,13 @@ func (rec *recording) closeCommand() *Close {
 	return c
 }
 
-// closureCommand returns a random command of a restore, a standby, an import or a freeze. It usually fits the closure
+// closedGroupCommand returns a random command of a restore, a standby, an import or a freeze. It usually fits the state
 // of the group.
-func (rec *recording) closureCommand(closure Closure) Command {
-	name := pickOf(rec, closure.Name, closure.Name, closure.Name, closure.Name, "one")
+func (rec *recording) closedGroupCommand(closed ClosedState) Command {
+	name := pickOf(rec, closed.Name, closed.Name, closed.Name, closed.Name, "one")
 	round := uint64(0)
 	if rec.level >= protocol.Level4 {
-		round = pickOf(rec, 0, 1, closure.Round, closure.Round, closure.Round+1)
+		round = pickOf(rec, 0, 1, closed.Round, closed.Round, closed.Round+1)
 	}
 	switch choice := rec.pick(10); {
 	case choice <= 2:
@@ -63,12 +63,12 @@ func (rec *recording) closureCommand(closure Closure) Command {
 	return c
 }
 
-// recordClosures closes a group for each reason, loads keys and opens it in each mode, while clients write.
-func recordClosures(t *testing.T, rec *recording) {
+// recordClosedGroups closes a group for each reason, loads keys and opens it in each mode, while clients write.
+func recordClosedGroups(t *testing.T, rec *recording) {
 	r := rec.newGroup(t, 2)
 	for range 2500 {
 		rec.advanceTime()
-		closure := r.machine.state.Closed
+		closed := r.machine.state.Closed
 		switch rec.pick(12) {
 		case 0:
 			rec.apply(t, r, rec.write(0))
@@ -76,10 +76,10 @@ func recordClosures(t *testing.T, rec *recording) {
 			rec.apply(t, r, plain(0, Op{Kind: OpClear}))
 		case 2:
 			s := rec.nextNumber(1)
-			s.ID.Client = pickOf(rec, s.ID.Client, protocol.ImportClient(closure.Name, s.ID.Client))
+			s.ID.Client = pickOf(rec, s.ID.Client, protocol.ImportClient(closed.Name, s.ID.Client))
 			rec.apply(t, r, pickOf[Command](rec, &Write{Session: s, Ops: []Op{put("i", "v")}}, &Outcome{ID: s.ID, Seq: s.Seq}))
 		default:
-			rec.apply(t, r, rec.closureCommand(closure))
+			rec.apply(t, r, rec.closedGroupCommand(closed))
 		}
 		rec.recordStored(t, r)
 	}

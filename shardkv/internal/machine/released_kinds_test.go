@@ -20,7 +20,7 @@ type kindSet map[string]bool
 var neverPinned = kindSet{
 	"field Span.Reverse":   true, // It is not encoded.
 	"field Record.Version": true, // Insert does not encode it.
-	"field Close.DryRun":   true, // recordClosures has it, but it changes nothing.
+	"field Close.DryRun":   true, // recordClosedGroups has it, but it changes nothing.
 	"machine.Verdict 0":    true, // Only answers have it.
 }
 

@@ -225,7 +225,7 @@ var histories = []struct {
 	{"values", protocol.Level2, recordValues},
 	{"programs", protocol.Level2, recordPrograms},
 	{"steps", protocol.Level2, recordSteps},
-	{"closures", protocol.Level2, recordClosures},
+	{"closures", protocol.Level2, recordClosedGroups},
 	{"verifications", protocol.Level2, recordVerifications},
 	{"recoveries", protocol.Level2, recordRecoveries},
 	{"large scans", protocol.Level2, recordLargeScans},
@@ -235,7 +235,7 @@ var histories = []struct {
 	{"backlogs", protocol.Level6, recordBacklogs},
 	{"inserts", protocol.Level7, recordInserts},
 	{"rare states", protocol.Level7, recordRareStates},
-	{"trials", protocol.Level9, recordTrials},
+	{"trials", protocol.Level9, recordDryRuns},
 }
 
 // TestReleasedBytes applies a fixed sequence of commands at each level, and compares all stored

@@ -69,7 +69,7 @@ func (m *Machine) restore(r *statestore.Replica, view *statestore.View) error {
 		return fmt.Errorf("group %d: sessions: %w", m.group, err)
 	}
 	if err := m.restoreWatermarks(view); err != nil {
-		return fmt.Errorf("group %d: folded sessions: %w", m.group, err)
+		return fmt.Errorf("group %d: compacted sessions: %w", m.group, err)
 	}
 	if err := m.restorePieces(view); err != nil {
 		return fmt.Errorf("group %d: pieces of a command: %w", m.group, err)

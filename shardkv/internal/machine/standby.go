@@ -29,7 +29,7 @@ type StandbyReport struct {
 	Finish       bool
 }
 
-// tracksStandby reports whether the group maintains Closure.Standby.
+// tracksStandby reports whether the group maintains ClosedState.Standby.
 func (m *Machine) tracksStandby() bool {
 	return m.state.Closed.Reason == ForFollow && m.state.Level >= protocol.Level5
 }

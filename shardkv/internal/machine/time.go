@@ -18,7 +18,7 @@ const stepBackMin = time.Second
 // from reappearing, the step waits until all keys that had expired by the old time are removed from the served shards.
 // Until then the group's time stands still, and each entry removes more of these keys.
 //
-// Closure.Until caps only the group's time. The hybrid logical clock and the checks of new sessions use the uncapped
+// ClosedState.Until caps only the group's time. The hybrid logical clock and the checks of new sessions use the uncapped
 // stamp.
 func (m *Machine) advance(b *statestore.Batch, e Entry) error {
 	m.stamp = e.Stamp

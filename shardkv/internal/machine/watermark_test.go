@@ -40,9 +40,9 @@ func (r *rig) moveTo(t fataler, target *rig, generation uint64, stamp int64) {
 	x.finish(t)
 }
 
-// TestAFoldedSessionIsOneRecord checks that a compacted session is stored as a single watermark, which both groups keep
+// TestACompactedSessionIsOneRecord checks that a compacted session is stored as a single watermark, which both groups keep
 // after a move.
-func TestAFoldedSessionIsOneRecord(t *testing.T) {
+func TestACompactedSessionIsOneRecord(t *testing.T) {
 	a, b, id := newRigWithShards(t, 0, 1, 2), newRigWithShards(t), SessionID{Client: 1, Birth: epoch}
 	a.applyOne(t, epoch, &CompactSession{id, a.incrEach(t, epoch, id, 0, 1, 2)})
 	a.moveTo(t, b, 1, epoch)
@@ -176,9 +176,9 @@ type compactionWrite struct {
 	asTransaction bool
 }
 
-// TestFoldedWritesTakeEffectOnce checks that writes of compacted sessions take effect only once, and that a client that
+// TestCompactedWritesTakeEffectOnce checks that writes of compacted sessions take effect only once, and that a client that
 // still waits for an answer gets it.
-func TestFoldedWritesTakeEffectOnce(t *testing.T) {
+func TestCompactedWritesTakeEffectOnce(t *testing.T) {
 	compactedCount := 0
 	for seed := range uint64(size.Choose(t, 12, 2000)) {
 		w := &compactionWorld{T: t, Rand: rand.New(rand.NewPCG(seed, 0))}

@@ -52,7 +52,7 @@ func (v *Importer) responseCredit(target Target) int {
 	rate := v.rateShare(target)
 	if target.Import.HasAllChunks {
 		// The source throttles the shard's clients by the rate of the requests, so those must not run far ahead of the log.
-		rate = max(1, v.window.bytesPerSecond)
+		rate = max(1, v.inflight.bytesPerSecond)
 	}
 	return min(v.fetch.credit.within(rate, v.links.responseTime()), target.ResponseBytes/v.node.copyCount())
 }
@@ -80,7 +80,7 @@ func (v *Importer) askForPages(now time.Time, target Target, want flotillav1.Pul
 
 // askAhead asks for the pages that follow those in the window and those that wait for it, if they are needed soon.
 func (v *Importer) askAhead(now time.Time, target Target) (action Action) {
-	position, isLast := v.window.end, false
+	position, isLast := v.inflight.end, false
 	if n := len(v.fetch.pages); n > 0 {
 		position, isLast = v.fetch.pages[n-1].GetTo(), v.fetch.pages[n-1].GetDone()
 	}

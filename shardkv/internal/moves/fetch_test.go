@@ -76,7 +76,7 @@ func (c *farCopy) run(d time.Duration) copyFigures {
 				c.OnApplied(c.now, true /* ok */)
 			})
 		}
-		c.seen.chunks = max(c.seen.chunks, c.window.chunks)
+		c.seen.chunks = max(c.seen.chunks, c.inflight.chunks)
 		c.seen.credit = max(c.seen.credit, int(action.Request.GetCreditBytes()))
 		c.seen.waitingBytes = max(c.seen.waitingBytes, c.fetch.bytes())
 	}

@@ -69,7 +69,7 @@ type Importer struct {
 	// inFlight counts the requests, comparisons and proposals in flight, apart from the chunks in the window.
 	inFlight int
 	fetch    fetch
-	window   window
+	inflight inflightChunks
 	links    links
 	// isByDigests is true if the move is known to have machine.ByDigests.
 	isByDigests bool
@@ -181,7 +181,7 @@ func (v *Importer) Next(now time.Time, target Target) Action {
 		v.inFlight = 1
 		return Action{RaiseToLevel: v.sourceLevel}
 	}
-	if v.window.chunks > 0 || v.fetch.isAhead {
+	if v.inflight.chunks > 0 || v.fetch.isAhead {
 		return v.nextInWindow(now, target)
 	}
 	if target.Record.State != machine.ShardImporting {

@@ -38,7 +38,7 @@ func (m *Importers) Importer(id ImportID, comparedPages int) *Importer {
 	if v == nil {
 		v = &Importer{node: m}
 		v.comparison.pagesMax = comparedPages
-		v.window.nodeBytes = &m.windowBytes
+		v.inflight.nodeBytes = &m.windowBytes
 		v.links.toMajority = m.majorityOf(id.Group)
 		m.byID[id] = v
 	}

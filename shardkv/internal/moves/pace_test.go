@@ -55,7 +55,7 @@ func TestACopyBelowItsMinimumRateKeepsItsOtherLimits(t *testing.T) {
 	}{
 		"a pause":     {func(c *farCopy) { c.target.IsHeld = true }, 0},
 		"a full disk": {func(c *farCopy) { c.target.FullDisks = "n1" }, 0},
-		"memory":      {func(c *farCopy) { *c.window.nodeBytes += nodeWindowBytesMax }, 1},
+		"memory":      {func(c *farCopy) { *c.inflight.nodeBytes += nodeWindowBytesMax }, 1},
 	} {
 		c := newFarCopy()
 		c.target.IsBelowMinRate, c.target.PacedRate = true, 1<<40

@@ -21,12 +21,12 @@ const (
 	nodeWindowBytesMax = 8 << 20
 )
 
-// window describes the chunks of an import that are proposed and not applied yet. The importer fetches the next page
+// inflightChunks describes the chunks of an import that are proposed and not applied yet. The importer fetches the next page
 // meanwhile, so that the source, the network and the target's log work at the same time.
 //
 // The log refuses a chunk that does not continue the copy. So if one chunk is lost, those behind it have no effect, and
 // the importer continues from the applied state once it knows the results of all.
-type window struct {
+type inflightChunks struct {
 	chunks int
 	bytes  int
 	// credit is the size of a window whose chunks take links.chunkTime.
@@ -59,7 +59,7 @@ func (c *Chunk) TakeCommand() []byte {
 
 // hasRoomInWindow reports whether the limits allow another chunk.
 func (v *Importer) hasRoomInWindow(target Target) bool {
-	w := &v.window
+	w := &v.inflight
 	isNodeFull := w.nodeBytes != nil && *w.nodeBytes >= nodeWindowBytesMax
 	// A client's write waits behind all chunks in the log, apart from those that are on the wire. During a later attempt
 	// no group may be serving the shard, and speed matters more. So it does below the rate that the operator has asked for.
@@ -76,7 +76,7 @@ func (v *Importer) usesWindow(page *Page) bool {
 	return page.isChunk() || (page.requestKind == flotillav1.PullRequest_WANT_TOUCHED && v.links.isAnyLong() && !activates)
 }
 
-func (w *window) count(chunks, bytes int) {
+func (w *inflightChunks) count(chunks, bytes int) {
 	w.chunks += chunks
 	w.bytes += bytes
 	if w.nodeBytes != nil {
@@ -87,10 +87,10 @@ func (w *window) count(chunks, bytes int) {
 // proposeChunk adds the entry of a page to the window. A move that began below feature level 6 has one chunk at a time.
 func (v *Importer) proposeChunk(now time.Time, page *Page, c *machine.MoveEntry) Action {
 	chunk := &Chunk{entry: c, bytes: PageBytes(page.PullResponse), proposedAt: now}
-	v.window.count(1, chunk.bytes)
-	chunk.windowBytes = v.window.bytes
-	v.window.end = c.To
-	v.window.mustDrain = page.GetDone() || !page.GetByDigests()
+	v.inflight.count(1, chunk.bytes)
+	chunk.windowBytes = v.inflight.bytes
+	v.inflight.end = c.To
+	v.inflight.mustDrain = page.GetDone() || !page.GetByDigests()
 	if c.Verification == machine.ByDigests && c.Done && len(c.From) == 0 {
 		// Little can have changed while one page was copied, so a round of changes would not shorten the pause.
 		v.phase = handingOff
@@ -104,7 +104,7 @@ func (v *Importer) nextInWindow(now time.Time, target Target) Action {
 	lacksDisk := target.FullDisks != "" && !target.Import.HasAllChunks && target.Import.Attempt == 1
 	isCancelled := target.Import.Cancelled && !v.cancelRefused
 	isInterrupted := v.phase > handingOff || isCancelled || lacksDisk || v.mustWait(target)
-	if isInterrupted || v.window.mustDrain {
+	if isInterrupted || v.inflight.mustDrain {
 		v.fetch.pages = nil
 		return Action{}
 	}
@@ -115,24 +115,24 @@ func (v *Importer) nextInWindow(now time.Time, target Target) Action {
 	}
 	page := v.fetch.take()
 	expected := *target.ImportStatus
-	expected.Import.ChunkPosition = v.window.end
-	expected.Import.ChangesPosition = v.window.end
+	expected.Import.ChunkPosition = v.inflight.end
+	expected.Import.ChangesPosition = v.inflight.end
 	if entries := page.entries(&expected); entries != nil {
 		return v.proposeChunk(now, page, entries[0])
 	}
-	v.window.mustDrain = true
+	v.inflight.mustDrain = true
 	return Action{}
 }
 
 // OnChunkApplied handles the result of Action.Chunk. ok is true if the entry took effect.
 func (v *Importer) OnChunkApplied(now time.Time, chunk *Chunk, ok bool) {
-	v.window.count(-1, -chunk.bytes)
+	v.inflight.count(-1, -chunk.bytes)
 	if !ok {
-		v.window.mustDrain = true
+		v.inflight.mustDrain = true
 		v.tryLater(now, "the group's log")
 		return
 	}
 	took := max(now.Sub(chunk.proposedAt), time.Microsecond)
-	v.window.bytesPerSecond = int64(float64(chunk.windowBytes) / took.Seconds())
-	v.window.credit.follow(chunk.windowBytes, took, v.links.chunkTime())
+	v.inflight.bytesPerSecond = int64(float64(chunk.windowBytes) / took.Seconds())
+	v.inflight.credit.follow(chunk.windowBytes, took, v.links.chunkTime())
 }

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// pruneSlack is how many entries a roster may have beyond twice its length after the last pruning.
+	// pruneSlack is how many entries a key list may have beyond twice its length after the last pruning.
 	pruneSlack = 1024
 	// A page of List ends when it has reached one of these limits.
 	pageEntriesMax = 4096
@@ -25,13 +25,13 @@ const (
 	backdateMs = 100
 )
 
-// chore is the reply to Sweep.
-type chore int64
+// sweepResult is the reply to Sweep.
+type sweepResult int64
 
 const (
-	noChore chore = iota
+	nothingToDo sweepResult = iota
 	removeKeys
-	pruneRoster
+	pruneKeyList
 )
 
 var malformed = reply.Error("ERR the command for an owner is malformed")
@@ -48,9 +48,9 @@ func Run(space *keyspace.Space, user string, args [][]byte) reply.Reply {
 		if err != nil || ttlMs < 1 || ttlMs > math.MaxInt64-space.Now() {
 			return malformed
 		}
-		return ownerIn(space, c.ID.Complete(ttlMs, user)).open(ttlMs)
+		return recordsOf(space, c.ID.Complete(ttlMs, user)).open(ttlMs)
 	}
-	o := ownerIn(space, c.ID)
+	o := recordsOf(space, c.ID)
 	switch c.Op {
 	case ownership.Put:
 		return o.put(c.Operands[0])
@@ -91,75 +91,75 @@ func DecodePut(operand []byte) (p *flotillav1.Put, ok bool) {
 	return p, !hasOptions && knowsCondition && !keyname.IsHidden(p.Key) && len(p.Value) <= limits.StringBytesMax
 }
 
-// owner gives a command access to an owner's records.
-type owner struct {
+// ownerRecords gives a command access to an owner's records.
+type ownerRecords struct {
 	id    ownership.ID
 	space *keyspace.Space
 	lease *keyspace.Key
 }
 
-func ownerIn(space *keyspace.Space, id ownership.ID) owner {
-	return owner{id: id, space: space, lease: space.Stored(id.Lease())}
+func recordsOf(space *keyspace.Space, id ownership.ID) ownerRecords {
+	return ownerRecords{id: id, space: space, lease: space.Stored(id.Lease())}
 }
 
-func (o owner) reservation() *keyspace.Key { return o.space.Stored(o.id.Number().Reservation()) }
+func (o ownerRecords) reservation() *keyspace.Key { return o.space.Stored(o.id.Number().Reservation()) }
 
-// roster is a decoded roster.
-type roster struct {
+// keyList is a decoded key list.
+type keyList struct {
 	key    *keyspace.Key
 	tables *keyspace.Tables
 	// entries maps the stored names of keys to their stamps.
 	entries   keyspace.Table
 	lastStamp uint64
-	// pruneAt is the number of entries at which the roster is pruned.
+	// pruneAt is the number of entries at which the key list is pruned.
 	pruneAt uint64
 }
 
-// roster returns the owner's roster. If there is none, exists is false, and roster.save creates it.
-func (o owner) roster() (r *roster, exists bool) {
-	key := o.space.Stored(o.id.Roster())
+// key list returns the owner's key list. If there is none, exists is false, and key list.save creates it.
+func (o ownerRecords) keyList() (r *keyList, exists bool) {
+	key := o.space.Stored(o.id.KeyList())
 	exists = key.Exists()
-	r = &roster{key: key, tables: key.Roster()}
+	r = &keyList{key: key, tables: key.KeyList()}
 	r.entries, _ = r.tables.Maps()
 	head := bytes.NewReader(r.tables.Head())
-	// A roster that does not exist has no head, and both numbers are then 0.
+	// A key list that does not exist has no head, and both numbers are then 0.
 	r.lastStamp, _ = binary.ReadUvarint(head)
 	r.pruneAt, _ = binary.ReadUvarint(head)
 	return r, exists
 }
 
-func (r *roster) save(sweepTime int64) {
+func (r *keyList) save(sweepTime int64) {
 	r.tables.SetHead(binary.AppendUvarint(binary.AppendUvarint(nil, r.lastStamp), r.pruneAt), sweepTime)
 }
 
-func (r *roster) needsPruning() bool { return uint64(r.entries.Len()) >= r.pruneAt }
+func (r *keyList) needsPruning() bool { return uint64(r.entries.Len()) >= r.pruneAt }
 
-func (r *roster) nextPruneAt() uint64 { return 2*uint64(r.entries.Len()) + pruneSlack }
+func (r *keyList) nextPruneAt() uint64 { return 2*uint64(r.entries.Len()) + pruneSlack }
 
-// sweepNow returns a sweep time that is due, and not later than the roster's.
-func (o owner) sweepNow(r *roster) int64 {
+// sweepNow returns a sweep time that is due, and not later than the key list's.
+func (o ownerRecords) sweepNow(r *keyList) int64 {
 	return min(r.tables.SweepTime(), max(o.space.Now()-backdateMs, 1))
 }
 
-func (o owner) open(ttlMs int64) reply.Reply {
+func (o ownerRecords) open(ttlMs int64) reply.Reply {
 	if o.reservation().IsPresent() {
 		return reply.Null()
 	}
 	o.reservation().SetOwnerRecord(0)
 	expiry := o.space.Now() + ttlMs
 	o.lease.SetOwnerRecord(expiry)
-	r, _ := o.roster()
+	r, _ := o.keyList()
 	r.pruneAt = r.nextPruneAt()
 	r.save(expiry)
 	return reply.Bulk([]byte(o.id))
 }
 
-func (o owner) put(operand []byte) reply.Reply {
+func (o ownerRecords) put(operand []byte) reply.Reply {
 	p, ok := DecodePut(operand)
 	if !ok {
 		return malformed
 	}
-	r, exists := o.roster()
+	r, exists := o.keyList()
 	// Depend only on the presence of the lease, so that a renewal causes no conflict.
 	if !o.lease.IsPresent() || !exists {
 		return reply.Null()
@@ -224,9 +224,9 @@ func conditionFailed(key *keyspace.Key, p *flotillav1.Put) *flotillav1.Result {
 }
 
 // end reports whether the owner may still have keys.
-func (o owner) end() (hasKeys bool) {
+func (o ownerRecords) end() (hasKeys bool) {
 	o.lease.Delete()
-	r, exists := o.roster()
+	r, exists := o.keyList()
 	if !exists || o.deleteIfEmpty(r) {
 		return false
 	}
@@ -236,8 +236,8 @@ func (o owner) end() (hasKeys bool) {
 	return true
 }
 
-// deleteIfEmpty deletes an empty roster, and frees the owner's number. It must be called only after the owner has ended.
-func (o owner) deleteIfEmpty(r *roster) (isDeleted bool) {
+// deleteIfEmpty deletes an empty key list, and frees the owner's number. It must be called only after the owner has ended.
+func (o ownerRecords) deleteIfEmpty(r *keyList) (isDeleted bool) {
 	if r.entries.Len() > 0 {
 		return false
 	}
@@ -245,30 +245,30 @@ func (o owner) deleteIfEmpty(r *roster) (isDeleted bool) {
 	return r.key.Delete()
 }
 
-func (o owner) sweep() chore {
-	r, exists := o.roster()
+func (o ownerRecords) sweep() sweepResult {
+	r, exists := o.keyList()
 	switch {
 	case !exists:
-		return noChore
+		return nothingToDo
 	case !o.lease.Exists():
-		// The sweep time stays, so that the state machine keeps reporting the roster until it is gone.
+		// The sweep time stays, so that the state machine keeps reporting the key list until it is gone.
 		if o.deleteIfEmpty(r) {
-			return noChore
+			return nothingToDo
 		}
 		return removeKeys
 	}
-	next := noChore
+	next := nothingToDo
 	if r.needsPruning() {
-		// Forget lowers this again. If the pruning fails, the next one begins when the roster has doubled.
+		// Forget lowers this again. If the pruning fails, the next one begins when the key list has doubled.
 		r.pruneAt = r.nextPruneAt()
-		next = pruneRoster
+		next = pruneKeyList
 	}
 	r.save(o.lease.Expires())
 	return next
 }
 
-func (o owner) list(from []byte) (entries [][]byte) {
-	r, _ := o.roster()
+func (o ownerRecords) list(from []byte) (entries [][]byte) {
+	r, _ := o.keyList()
 	size := 0
 	r.entries.EachFrom(from, func(name, stamp []byte) bool {
 		entries = append(entries, name, stamp)
@@ -278,7 +278,7 @@ func (o owner) list(from []byte) (entries [][]byte) {
 	return entries
 }
 
-func (o owner) remove(names [][]byte) {
+func (o ownerRecords) remove(names [][]byte) {
 	for _, name := range names {
 		if key := o.space.Stored(name); key.Expires() == o.id.Number().Mark(name) {
 			key.Delete()
@@ -286,8 +286,8 @@ func (o owner) remove(names [][]byte) {
 	}
 }
 
-func (o owner) forget(entries [][]byte) {
-	r, exists := o.roster()
+func (o ownerRecords) forget(entries [][]byte) {
+	r, exists := o.keyList()
 	if !exists {
 		return
 	}

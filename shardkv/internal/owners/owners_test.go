@@ -117,9 +117,9 @@ func (w *world) isDown(key []byte) bool {
 	return groupOf(key) == w.downGroup
 }
 
-// roster returns the roster's length and its sweep time. Both are 0 if it is gone.
-func (w *world) roster() (entries int, sweepTime int64) {
-	r, _ := owner{id: w.id, space: keyspace.New(w, w.now)}.roster()
+// key list returns the key list's length and its sweep time. Both are 0 if it is gone.
+func (w *world) keyList() (entries int, sweepTime int64) {
+	r, _ := ownerRecords{id: w.id, space: keyspace.New(w, w.now)}.keyList()
 	return r.entries.Len(), r.tables.SweepTime()
 }
 
@@ -132,7 +132,7 @@ func (w *world) keyCount() (n int) {
 	return n
 }
 
-// TestAGroupThatIsDownDelaysOnlyItsKeys uses long names, so that the roster takes several calls of List.
+// TestAGroupThatIsDownDelaysOnlyItsKeys uses long names, so that the key list takes several calls of List.
 func TestAGroupThatIsDownDelaysOnlyItsKeys(t *testing.T) {
 	const keysPerGroup = 300
 	w := newWorld(t)
@@ -146,18 +146,18 @@ func TestAGroupThatIsDownDelaysOnlyItsKeys(t *testing.T) {
 	w.now++
 	w.downGroup = 'a'
 	w.reaper.OnDue(w.id)
-	if entries, sweepTime := w.roster(); w.keyCount() != keysPerGroup || entries != keysPerGroup || sweepTime != w.now || w.failedRequests != 1 {
+	if entries, sweepTime := w.keyList(); w.keyCount() != keysPerGroup || entries != keysPerGroup || sweepTime != w.now || w.failedRequests != 1 {
 		t.Errorf("after %d failed requests there are %d keys and %d entries, and the next sweep is in %d ms; want 1, %d, %[5]d and 0",
 			w.failedRequests, w.keyCount(), entries, sweepTime-w.now, keysPerGroup)
 	}
 	w.downGroup = 0
 	w.reaper.OnDue(w.id)
-	if _, exists := w.records[string(w.id.Roster())]; exists || w.keyCount() != 0 {
-		t.Errorf("%d keys are left, and the roster exists: %v", w.keyCount(), exists)
+	if _, exists := w.records[string(w.id.KeyList())]; exists || w.keyCount() != 0 {
+		t.Errorf("%d keys are left, and the key list exists: %v", w.keyCount(), exists)
 	}
 }
 
-func TestARosterForgetsDeletedKeys(t *testing.T) {
+func TestAKeyListForgetsDeletedKeys(t *testing.T) {
 	w := newWorld(t)
 	w.put("kept")
 	prunings := 0
@@ -172,9 +172,9 @@ func TestARosterForgetsDeletedKeys(t *testing.T) {
 		key := fmt.Sprint("job", i)
 		w.put(key)
 		delete(w.records, key)
-		entries, sweepTime := w.roster()
+		entries, sweepTime := w.keyList()
 		if entries > pruneSlack+10 {
-			t.Fatalf("the roster has %d entries for %d keys", entries, w.keyCount())
+			t.Fatalf("the key list has %d entries for %d keys", entries, w.keyCount())
 		}
 		if sweepTime <= w.now {
 			w.reaper.OnDue(w.id)
@@ -196,7 +196,7 @@ func TestAReportDuringASweepIsNotLost(t *testing.T) {
 		w.put(fmt.Sprint("key", i))
 	}
 	w.beforeRun = func(op ownership.Op) {
-		// The roster is being pruned.
+		// The key list is being pruned.
 		if op == ownership.List {
 			w.beforeRun = nil
 			w.run(ownership.End)
@@ -254,7 +254,7 @@ func TestANumberIsReservedUntilTheLastKeyIsGone(t *testing.T) {
 func TestAPutNeedsTheLease(t *testing.T) {
 	w := newWorld(t)
 	w.put("early")
-	// The roster outlasts the lease.
+	// The key list outlasts the lease.
 	w.now += ttlMs
 	operand, _ := (&flotillav1.Put{Key: []byte("late")}).MarshalVT()
 	if r := w.run(ownership.Put, operand); !r.IsNull() || w.keyCount() != 1 {
@@ -283,7 +283,7 @@ func TestOnlyKeysWithTheOwnersMarkAreRemoved(t *testing.T) {
 }
 
 // TestARemovalContinuesAtANewLeader lets the leader fail before each of its requests in turn. The new one has only the
-// records, and hears of the roster only while it is due.
+// records, and hears of the key list only while it is due.
 func TestARemovalContinuesAtANewLeader(t *testing.T) {
 	for requests, hasFailed := 0, true; hasFailed; requests++ {
 		w := newWorld(t)
@@ -302,7 +302,7 @@ func TestARemovalContinuesAtANewLeader(t *testing.T) {
 			requestsLeft--
 			w.send(q, done)
 		}).OnDue(w.id)
-		if _, sweepTime := w.roster(); sweepTime != 0 && sweepTime <= w.now {
+		if _, sweepTime := w.keyList(); sweepTime != 0 && sweepTime <= w.now {
 			w.reaper.OnDue(w.id)
 		}
 		if w.keyCount() != 0 {

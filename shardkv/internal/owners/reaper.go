@@ -18,9 +18,9 @@ import (
 const (
 	// ownersMax limits the owners that a node sweeps at once. It ignores further reports, which the state machine repeats.
 	ownersMax = 4096
-	// walksMax limits the rosters of which a node holds a page. Other sweeps wait.
+	// walksMax limits the key lists of which a node holds a page. Other sweeps wait.
 	walksMax = 64
-	// groupsAtOnce limits the requests in progress for one roster.
+	// groupsAtOnce limits the requests in progress for one key list.
 	groupsAtOnce = 32
 	// keysPerRequest keeps a request within the limits of a program, which reads up to 256 KiB for each key.
 	keysPerRequest = 128
@@ -37,7 +37,7 @@ type Node struct {
 	Go func(task func()) bool
 }
 
-// Reaper removes the keys of owners that have ended, and prunes the rosters of the others. It stores nothing, and may
+// Reaper removes the keys of owners that have ended, and prunes the key lists of the others. It stores nothing, and may
 // give up at any step. It is safe for concurrent use.
 type Reaper struct {
 	ctx  context.Context
@@ -56,7 +56,7 @@ func NewReaper(ctx context.Context, node Node) *Reaper {
 	return &Reaper{ctx: ctx, node: node, walks: make(chan struct{}, walksMax), isDueAgain: make(map[ownership.ID]bool)}
 }
 
-// OnDue begins to sweep an owner whose roster is due. It does not block.
+// OnDue begins to sweep an owner whose key list is due. It does not block.
 func (r *Reaper) OnDue(id ownership.ID) {
 	if !r.begin(id) {
 		return
@@ -93,10 +93,10 @@ func (r *Reaper) finish(id ownership.ID) bool {
 	return true
 }
 
-// sweep ignores errors, because the state machine reports the roster again.
+// sweep ignores errors, because the state machine reports the key list again.
 func (r *Reaper) sweep(id ownership.ID) {
-	next, err := r.run(ownership.Command{Op: ownership.Sweep, ID: id}, id.Lease(), id.Roster())
-	if err != nil || chore(next.N) == noChore {
+	next, err := r.run(ownership.Command{Op: ownership.Sweep, ID: id}, id.Lease(), id.KeyList())
+	if err != nil || sweepResult(next.N) == nothingToDo {
 		return
 	}
 	select {
@@ -105,18 +105,18 @@ func (r *Reaper) sweep(id ownership.ID) {
 	case <-r.ctx.Done():
 		return
 	}
-	w := &walk{reaper: r, id: id, hasEnded: chore(next.N) == removeKeys, failedGroups: make(map[raft.GroupID]bool)}
+	w := &walk{reaper: r, id: id, hasEnded: sweepResult(next.N) == removeKeys, failedGroups: make(map[raft.GroupID]bool)}
 	w.run()
 }
 
-// entry is an entry of a roster.
+// entry is an entry of a key list.
 type entry struct{ name, stamp []byte }
 
-// walk is one pass through a roster.
+// walk is one pass through a key list.
 type walk struct {
 	reaper *Reaper
 	id     ownership.ID
-	// hasEnded is true if the walk removes the owner's keys, and false if it only prunes the roster.
+	// hasEnded is true if the walk removes the owner's keys, and false if it only prunes the key list.
 	hasEnded bool
 
 	// mu guards the fields below while the groups of a page are visited.
@@ -136,7 +136,7 @@ func (w *walk) run() {
 		w.visitPage(page)
 		if len(w.obsolete) > 0 {
 			forget := ownership.Command{Op: ownership.Forget, ID: w.id, Operands: w.obsolete}
-			if _, err := w.reaper.run(forget, w.id.Lease(), w.id.Roster()); err != nil {
+			if _, err := w.reaper.run(forget, w.id.Lease(), w.id.KeyList()); err != nil {
 				return
 			}
 		}
@@ -145,7 +145,7 @@ func (w *walk) run() {
 }
 
 func (w *walk) list(from []byte) (page []entry, err error) {
-	r, err := w.reaper.run(ownership.Command{Op: ownership.List, ID: w.id, Operands: [][]byte{from}}, w.id.Roster())
+	r, err := w.reaper.run(ownership.Command{Op: ownership.List, ID: w.id, Operands: [][]byte{from}}, w.id.KeyList())
 	for i := 0; i+1 < len(r.List); i += 2 {
 		page = append(page, entry{r.List[i], r.List[i+1]})
 	}

@@ -104,7 +104,7 @@ func permitOwnerCommand(u *access.User, run *flotillav1.Run) *access.Refusal {
 	}
 	// The declared keys are locked and fetched even if the command does not use them.
 	for _, name := range run.Others {
-		isOwnRecord := string(name) == string(c.ID.Lease()) || string(name) == string(c.ID.Roster())
+		isOwnRecord := string(name) == string(c.ID.Lease()) || string(name) == string(c.ID.KeyList())
 		if isOwnRecord && (c.ID.User() == "" || c.ID.User() == u.Name) {
 			continue
 		}

@@ -18,8 +18,8 @@ func TestClientsCannotAlterAnOwner(t *testing.T) {
 	own, foreign := id.Complete(1000, "app"), id.Complete(1000, "other")
 	quote := func(name []byte) string { return fmt.Sprintf("%+q", name) }
 	names := strings.NewReplacer(
-		"OWN_LEASE", quote(own.Lease()), "FOREIGN_LEASE", quote(foreign.Lease()), "ROSTER", quote(own.Roster()),
-		"RESERVATION", quote(own.Number().Reservation()), "PAGE", quote(keyname.Page(own.Roster(), 1, 1)),
+		"OWN_LEASE", quote(own.Lease()), "FOREIGN_LEASE", quote(foreign.Lease()), "KEY_LIST", quote(own.KeyList()),
+		"RESERVATION", quote(own.Number().Reservation()), "PAGE", quote(keyname.Page(own.KeyList(), 1, 1)),
 		"OWN_ID", quote([]byte(own)), "FOREIGN_ID", quote([]byte(foreign)), "DB1", reservedText+`d\x01`, "RESERVED", reservedText,
 	)
 	for text, want := range map[string]bool{
@@ -36,15 +36,15 @@ func TestClientsCannotAlterAnOwner(t *testing.T) {
 		`ops {expire {key: OWN_LEASE ttl_ms: 999}}`:                              false,
 		`ops {expire {key: OWN_LEASE ttl_ms: 9000000000000}}`:                    false,
 		`ops {expire {key: OWN_LEASE ttl_ms: 1000 expire_at_ms: 9000000000000}}`: false,
-		`ops {expire {key: ROSTER ttl_ms: 1000}}`:                                false,
+		`ops {expire {key: KEY_LIST ttl_ms: 1000}}`:                              false,
 		`ops {put {key: OWN_LEASE type: 7}}`:                                     false,
-		`ops {splice {key: ROSTER type: 7}}`:                                     false,
+		`ops {splice {key: KEY_LIST type: 7}}`:                                   false,
 		`ops {delete {key: RESERVATION}}`:                                        false,
 		`ops {delete {key: PAGE}}`:                                               false,
-		`otherwise {delete {key: ROSTER}}`:                                       false,
-		`txn {step: PREPARE parts {ops {delete {key: ROSTER}}}}`:                 false,
+		`otherwise {delete {key: KEY_LIST}}`:                                     false,
+		`txn {step: PREPARE parts {ops {delete {key: KEY_LIST}}}}`:               false,
 		`txn {step: DECIDE parts {otherwise {expire {key: OWN_LEASE}}}}`:         false,
-		`ops {clear {prefix: ROSTER}}`:                                           false,
+		`ops {clear {prefix: KEY_LIST}}`:                                         false,
 		`ops {clear {prefix: "RESERVED"}}`:                                       false,
 		`ops {clear {start: "DB1"}}`:                                             false,
 		`ops {run {args: ["owner", "end", FOREIGN_ID]}}`:                         false,

@@ -12,7 +12,7 @@
 //	events.go   changes, for each shard from BEGIN to MOVED or COMPACTED
 //	keys.go     the initial snapshot of a shard's keys; empty.go is a fast path for empty shards
 //	horizon.go  transactions that may be acknowledged, but are not in the history yet
-//	room.go     memory for large messages, for which a watch may have to wait
+//	admission.go  memory for large messages, for which a watch may have to wait
 //	waker.go    which watches a commit concerns
 //
 // A watch of a shard begins when the shard is served here. It ends if the shard was handed off and

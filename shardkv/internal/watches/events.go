@@ -71,7 +71,7 @@ func (w *Watch) reportPiece(ctx context.Context) (hasMore bool, err error) {
 		return false, err
 	case neededBytes > 0:
 		// Wait here, where the watch holds no buffers or values.
-		return true, w.source.Room.AwaitMemory(ctx, neededBytes)
+		return true, w.source.Admission.AwaitMemory(ctx, neededBytes)
 	case isAtEnd:
 		return w.beginWithKeys(ctx)
 	}
@@ -206,7 +206,7 @@ func (w *Watch) readEvent(e *machine.Event, c *cursor) (neededBytes int, err err
 	}
 	isMatch, err := w.selection.Match(e)
 	if isMatch {
-		if eventSize := eventBytesMax(e); !w.source.Room.HasMemory(w.pending.bytes + eventSize) {
+		if eventSize := eventBytesMax(e); !w.source.Admission.HasMemory(w.pending.bytes + eventSize) {
 			return eventSize, nil
 		}
 		err = w.addEvent(e, c)

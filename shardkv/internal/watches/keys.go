@@ -46,7 +46,7 @@ func (w *Watch) beginWithKeys(ctx context.Context) (hasMore bool, err error) {
 	for size := 0; c != nil && size < PieceBytes && len(w.pending.parts) < 2*shardsPerMessageMax; {
 		messageBefore := w.pending
 		sentBytes, err := w.reportKeys(ctx, c)
-		w.snapshotLacksMemory = errors.Is(err, errNoRoom)
+		w.snapshotLacksMemory = errors.Is(err, errNoMemory)
 		if w.snapshotLacksMemory {
 			// Roll back. The next call waits for memory, and starts this shard again.
 			clear(w.pending.parts[len(messageBefore.parts):])
@@ -78,17 +78,17 @@ func (w *Watch) nextWithKeys() *cursor {
 // possible page.
 func (w *Watch) awaitPage(ctx context.Context, reserveLargest bool) error {
 	if reserveLargest {
-		if err := w.source.Room.AwaitMemory(ctx, messageBytesMax); err != nil {
+		if err := w.source.Admission.AwaitMemory(ctx, messageBytesMax); err != nil {
 			return err
 		}
 	}
-	return w.source.Room.AwaitTurn(ctx)
+	return w.source.Admission.AwaitTurn(ctx)
 }
 
-var errNoRoom = errors.New("there is no memory for the first page of a shard")
+var errNoMemory = errors.New("there is no memory for the first page of a shard")
 
 // reportKeys sends the shard's keys as of one version, and returns their size. It leaves the last page in the pending
-// message, for the caller to send. If the error is errNoRoom, nothing was sent.
+// message, for the caller to send. If the error is errNoMemory, nothing was sent.
 func (w *Watch) reportKeys(ctx context.Context, c *cursor) (sentBytes int, err error) {
 	id := c.shard()
 	view, history, err := w.viewAt(ctx, id)
@@ -117,8 +117,8 @@ func (w *Watch) reportKeys(ctx context.Context, c *cursor) (sentBytes int, err e
 		keyBytes := keyOverheadBytes + len(key) + len(r.Value)
 		size += keyBytes
 		w.pending.bytes += keyBytes
-		if sentBytes == 0 && !w.source.Room.HasMemory(w.pending.bytes) {
-			return errNoRoom
+		if sentBytes == 0 && !w.source.Admission.HasMemory(w.pending.bytes) {
+			return errNoMemory
 		}
 		if size < PageBytes {
 			return nil

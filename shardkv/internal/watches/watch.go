@@ -30,8 +30,8 @@ type Source struct {
 	// Intents returns the unresolved intents that were prepared at or after firstIndex. The changes of resolved
 	// intents must already be in the history.
 	Intents func(firstIndex raft.Index) []*machine.Intent
-	// Room grants memory and CPU time. It may be nil, and then the watch never waits.
-	Room Room
+	// Admission grants memory and CPU time. It may be nil, and then the watch never waits.
+	Admission Admission
 }
 
 // Counts are the metrics of all watches on a node.
@@ -92,8 +92,8 @@ func New(q *flotillav1.WatchRequest, sharding shardmap.Sharding, source Source, 
 	if n := len(q.GetShards()); n > sharding.Shards {
 		return nil, invalid("the watch has %d shards, but the cluster has only %d", n, sharding.Shards)
 	}
-	if source.Room == nil {
-		source.Room = unlimitedRoom{}
+	if source.Admission == nil {
+		source.Admission = noAdmission{}
 	}
 	w := &Watch{
 		source:     source,

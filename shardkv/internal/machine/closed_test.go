@@ -62,7 +62,7 @@ func TestAHeldClockKeepsKeysForTheirRenewal(t *testing.T) {
 		r.restart(t)
 		r.applyOne(t, epoch+hour, TimeOnly{})
 		if c := r.machine.state.Closed; c.Until != until+2000 || c.CompleteUntil != epoch+hour-500 {
-			t.Errorf("after two Holds the closure is %+v, want the later limit and the lag of the last Hold", c)
+			t.Errorf("after two Holds the closed is %+v, want the later limit and the lag of the last Hold", c)
 		}
 		if r.storedValue(t, "soon") != "" || r.storedValue(t, "later") == "" {
 			t.Error("the time did not advance exactly to the Until of the Hold")
@@ -206,8 +206,8 @@ func TestChangesDeleteAndClear(t *testing.T) {
 	r.wantAnswer(t, &Open{Name: "east"}, CodeOK, "")
 }
 
-// TestClosuresSurviveTheirEncoding checks that Close, Hold and Load round-trip through their encoding.
-func TestClosuresSurviveTheirEncoding(t *testing.T) {
+// TestCloseCommandsSurviveTheirEncoding checks that Close, Hold and Load round-trip through their encoding.
+func TestCloseCommandsSurviveTheirEncoding(t *testing.T) {
 	for _, c := range []Command{
 		&Close{Name: "east", Reason: ForImport, Until: epoch, DryRun: true},
 		&Hold{Name: "east", Until: epoch, Lag: 3, Round: 7},

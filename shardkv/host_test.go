@@ -59,7 +59,7 @@ func TestWithoutRoom(t *testing.T) {
 	} {
 		host := &acceptingHost{}
 		fullReason := "no room"
-		checkingHost := WithRoom(host, func(raft.GroupID) string { return fullReason })
+		checkingHost := WithSpaceCheck(host, func(raft.GroupID) string { return fullReason })
 		var got *flotillav1.Response
 		propose := func() {
 			checkingHost.Propose(2, machine.EncodeCommand(c.write), func(r multiraft.Result) { got = requests.EncodeAnswer(r.Value.(*machine.Answer), 7) })

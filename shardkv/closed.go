@@ -7,33 +7,33 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// A group is closed while a restore, an import, a standby or a freeze keeps clients out. A machine.Closure says why.
+// A group is closed while a restore, an import, a standby or a freeze keeps clients out. A machine.ClosedState says why.
 
 // refuseClosed returns a refusal if the group is closed to the request, and otherwise nil.
 // This is only an early check: the state machine checks log entries again, and answerReads
 // checks reads.
-func refuseClosed(closure *machine.Closure, r *requests.Request) *machine.Answer {
+func refuseClosed(closed *machine.ClosedState, r *requests.Request) *machine.Answer {
 	switch {
-	case closure.Name == "":
+	case closed.Name == "":
 		return nil
 	case r.Program.MayChange():
-		return closure.RefuseWrite(r.Program.Session)
+		return closed.RefuseWrite(r.Program.Session)
 	case r.MayChange():
-		return closure.Refuse(r.Command())
+		return closed.Refuse(r.Command())
 	}
-	return closure.RefuseRead()
+	return closed.RefuseRead()
 }
 
 // refuseClosedWatch returns the refusal of a watch if the group is closed to reads, and otherwise nil.
 func (g *group) refuseClosedWatch() *flotillav1.WatchResponse {
-	if refusal := g.machine.closure().RefuseRead(); refusal != nil {
+	if refusal := g.machine.closedState().RefuseRead(); refusal != nil {
 		return &flotillav1.WatchResponse{Code: flotillav1.Code_UNAVAILABLE, Message: refusal.Message}
 	}
 	return nil
 }
 
-// clockLimitingHost is a Host that keeps the clock of a closed group from passing the limit that its machine.Closure
-// sets; see machine.Closure.CapTime.
+// clockLimitingHost is a Host that keeps the clock of a closed group from passing the limit that its machine.ClosedState
+// sets; see machine.ClosedState.CapTime.
 type clockLimitingHost struct {
 	Host
 	server *Server
@@ -43,7 +43,7 @@ type clockLimitingHost struct {
 func (h clockLimitingHost) GroupClock(id raft.GroupID) int64 {
 	clock := h.Host.GroupClock(id)
 	if g := h.server.group(id); g != nil {
-		return g.machine.closure().CapTime(clock)
+		return g.machine.closedState().CapTime(clock)
 	}
 	return clock
 }
@@ -55,7 +55,7 @@ func (s *Server) Closure(id raft.GroupID) *flotillav1.Closure {
 	if g == nil {
 		return nil
 	}
-	c := g.machine.closure()
+	c := g.machine.closedState()
 	if c.Name == "" {
 		return nil
 	}

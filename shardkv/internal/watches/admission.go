@@ -6,8 +6,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
-// Room is the admission control of a watch. It grants memory and CPU time, each until the next message is sent.
-type Room interface {
+// Admission is the admission control of a watch. It grants memory and CPU time, each until the next message is sent.
+type Admission interface {
 	// HasMemory reports whether there is memory for a message of the given size. It does not block.
 	HasMemory(bytes int) bool
 	// AwaitMemory blocks until there is memory for a message of the given size.
@@ -23,9 +23,9 @@ const (
 	messageBytesMax = PieceBytes + PageBytes + limits.KeyBytesMax + limits.ValueBytesMax + eventBytes
 )
 
-// unlimitedRoom is the Room of a watch that never waits.
-type unlimitedRoom struct{}
+// noAdmission is the Admission of a watch that never waits.
+type noAdmission struct{}
 
-func (unlimitedRoom) HasMemory(int) bool                     { return true }
-func (unlimitedRoom) AwaitMemory(context.Context, int) error { return nil }
-func (unlimitedRoom) AwaitTurn(context.Context) error        { return nil }
+func (noAdmission) HasMemory(int) bool                     { return true }
+func (noAdmission) AwaitMemory(context.Context, int) error { return nil }
+func (noAdmission) AwaitTurn(context.Context) error        { return nil }

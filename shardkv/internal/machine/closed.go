@@ -39,8 +39,8 @@ const (
 // holdsClock reports whether closing a group for this reason holds its clock back.
 func (r Reason) holdsClock() bool { return r == ForFollow || r == ForImport }
 
-// Closure says why a group is closed. It is the zero value if the group is open.
-type Closure struct {
+// ClosedState says why a group is closed. It is the zero value if the group is open.
+type ClosedState struct {
 	// Name is the name of the backup, follower or import.
 	Name   string
 	Reason Reason
@@ -77,7 +77,7 @@ type Close struct {
 	// DryRun only checks whether the group could be closed, and changes nothing.
 	DryRun bool
 	Reason Reason
-	// Until is the initial Closure.Until. It must be positive if the reason holds the clock, and 0 otherwise.
+	// Until is the initial ClosedState.Until. It must be positive if the reason holds the clock, and 0 otherwise.
 	Until int64
 }
 
@@ -85,7 +85,7 @@ type Close struct {
 type Hold struct {
 	// Name must equal the name for which the group is closed.
 	Name string
-	// Until is the new Closure.Until. It is ignored if the current limit is later.
+	// Until is the new ClosedState.Until. It is ignored if the current limit is later.
 	Until int64
 	// Lag is in milliseconds. It is negative if the lag is unknown.
 	Lag int64
@@ -132,7 +132,7 @@ func (*Hold) isCommand()  {}
 func (*Open) isCommand()  {}
 
 // CapTime caps a time at Until if the clock is held.
-func (c *Closure) CapTime(time int64) int64 {
+func (c *ClosedState) CapTime(time int64) int64 {
 	if c.Until != 0 {
 		return min(time, c.Until)
 	}
@@ -140,14 +140,14 @@ func (c *Closure) CapTime(time int64) int64 {
 }
 
 // Frozen reports whether the group is frozen.
-func (c *Closure) Frozen() bool { return c.Reason == ForFreeze }
+func (c *ClosedState) Frozen() bool { return c.Reason == ForFreeze }
 
 // IsLoading reports whether the group is closed for a restore, a follower or an import. The records of a large value may
 // then arrive in any order.
-func (c *Closure) IsLoading() bool { return c.Name != "" && !c.Frozen() }
+func (c *ClosedState) IsLoading() bool { return c.Name != "" && !c.Frozen() }
 
 // String says what the group is closed for.
-func (c *Closure) String() string {
+func (c *ClosedState) String() string {
 	switch c.Reason {
 	case ForFollow:
 		return fmt.Sprintf("the cluster is a standby (%s)", c.Name)
@@ -160,7 +160,7 @@ func (c *Closure) String() string {
 }
 
 // refusal returns the answer to a client's request while the group is closed.
-func (c *Closure) refusal() *Answer {
+func (c *ClosedState) refusal() *Answer {
 	switch c.Reason {
 	case ForFollow:
 		return Refuse(CodeUnavailable, c.String()+": it serves after flotilla take-over")
@@ -193,17 +193,17 @@ func freezeText(name string) string {
 }
 
 // refuseSuperseded returns the answer to a command with an outdated round.
-func (c *Closure) refuseSuperseded() *Answer {
+func (c *ClosedState) refuseSuperseded() *Answer {
 	return refuseInvalid("another process has taken over writing for %s", c.Name)
 }
 
 // refuseCompleted returns the answer to a command that would delete imported or restored keys after OpenSoon.
-func (c *Closure) refuseCompleted() *Answer {
+func (c *ClosedState) refuseCompleted() *Answer {
 	return refuseInvalid("%s is complete, and keeps its keys", c.Name)
 }
 
 // RefuseRead returns the refusal of a read or a watch, nil if the group serves it.
-func (c *Closure) RefuseRead() *Answer {
+func (c *ClosedState) RefuseRead() *Answer {
 	if c.Name == "" || c.Reason == ForImport {
 		return nil
 	}
@@ -211,7 +211,7 @@ func (c *Closure) RefuseRead() *Answer {
 }
 
 // RefuseWrite returns the refusal of a write in session s, or nil if the group accepts it.
-func (c *Closure) RefuseWrite(s Session) *Answer {
+func (c *ClosedState) RefuseWrite(s Session) *Answer {
 	if c.Name == "" {
 		return nil
 	}
@@ -223,7 +223,7 @@ func (c *Closure) RefuseWrite(s Session) *Answer {
 
 // Refuse returns the refusal of a command, or nil if the group accepts it. The commands that release a transaction's
 // locks are always accepted.
-func (c *Closure) Refuse(command Command) *Answer {
+func (c *ClosedState) Refuse(command Command) *Answer {
 	if c.Name == "" {
 		return nil
 	}
@@ -255,7 +255,7 @@ func (c *Closure) Refuse(command Command) *Answer {
 
 // refusePrograms returns the first refusal that RefuseWrite gives for the session of a program. If there are no
 // programs, it checks fallback instead.
-func (c *Closure) refusePrograms(programs []ProgramAnswer, fallback Session) *Answer {
+func (c *ClosedState) refusePrograms(programs []ProgramAnswer, fallback Session) *Answer {
 	if len(programs) == 0 {
 		return c.RefuseWrite(fallback)
 	}
@@ -268,9 +268,9 @@ func (c *Closure) refusePrograms(programs []ProgramAnswer, fallback Session) *An
 }
 
 func (m *Machine) applyClose(b *statestore.Batch, c *Close) (*Answer, error) {
-	closure := &m.state.Closed
+	closed := &m.state.Closed
 	mayRename := c.Reason == ForFreeze && m.state.Level >= protocol.Level5
-	isDryRunWithoutFreeze := c.DryRun && !closure.Frozen()
+	isDryRunWithoutFreeze := c.DryRun && !closed.Frozen()
 	switch {
 	case m.state.Level < protocol.Level2 || c.Name == "":
 		return refuseInvalid("the group has not got the feature level for restoring backups"), nil
@@ -278,12 +278,12 @@ func (m *Machine) applyClose(b *statestore.Batch, c *Close) (*Answer, error) {
 		return Refuse(CodeBusy, fmt.Sprintf("group %d has not got feature level %d yet", m.group, protocol.Level4)), nil
 	case c.Reason > ForFreeze || c.Until < 0 || c.Reason.holdsClock() != (c.Until > 0):
 		return refuseInvalid("a group cannot be closed for reason %d until %d", c.Reason, c.Until), nil
-	case closure.Name == c.Name && (closure.Reason == c.Reason || isDryRunWithoutFreeze):
-		return &Answer{Restored: m.state.RestoredBackup == c.Name, Round: closure.grantRounds(c)}, nil
-	case mayRename && closure.Frozen() && protocol.MayRenameFreeze(closure.Name, c.Name):
+	case closed.Name == c.Name && (closed.Reason == c.Reason || isDryRunWithoutFreeze):
+		return &Answer{Restored: m.state.RestoredBackup == c.Name, Round: closed.grantRounds(c)}, nil
+	case mayRename && closed.Frozen() && protocol.MayRenameFreeze(closed.Name, c.Name):
 		// The group stays frozen, under the new name.
-	case closure.Name != "":
-		return refuseInvalid("%v", closure), nil
+	case closed.Name != "":
+		return refuseInvalid("%v", closed), nil
 	case mayRename && (c.Name == protocol.Thawing || c.Name == protocol.Exported):
 		// A delayed copy of a rename must not freeze a group that serves again.
 		return new(Answer), nil
@@ -293,18 +293,18 @@ func (m *Machine) applyClose(b *statestore.Batch, c *Close) (*Answer, error) {
 		}
 	}
 	if !c.DryRun {
-		m.state.Closed = Closure{Name: c.Name, Reason: c.Reason, Until: c.Until}
+		m.state.Closed = ClosedState{Name: c.Name, Reason: c.Reason, Until: c.Until}
 		if c.Reason != ForFreeze {
 			m.state.RestoredBackup = ""
 			m.state.FollowedArchive = ""
 		}
 	}
-	return &Answer{Round: closure.grantRounds(c)}, nil
+	return &Answer{Round: closed.grantRounds(c)}, nil
 }
 
 // grantRounds reserves a fresh range of rounds for a follower, and returns the first round. It returns 0 for a dry run,
 // and for reasons other than ForFollow.
-func (c *Closure) grantRounds(command *Close) uint64 {
+func (c *ClosedState) grantRounds(command *Close) uint64 {
 	if command.Reason != ForFollow || command.DryRun {
 		return 0
 	}
@@ -351,58 +351,58 @@ func (m *Machine) nonEmptyShards(b *statestore.Batch) (nonEmpty []*Shard, err er
 }
 
 func (m *Machine) applyHold(c *Hold) *Answer {
-	closure := &m.state.Closed
-	if closure.Name != c.Name || !closure.Reason.holdsClock() {
+	closed := &m.state.Closed
+	if closed.Name != c.Name || !closed.Reason.holdsClock() {
 		a := refuseInvalid("the group is not closed for %s", c.Name)
 		// Tell the caller whether the load was completed rather than abandoned.
 		a.Restored = c.Name != "" && m.state.RestoredBackup == c.Name
 		return a
 	}
-	if c.Round != 0 && c.Round < closure.Round && closure.Round-c.Round > holdRoundsBehind {
-		return closure.refuseSuperseded()
+	if c.Round != 0 && c.Round < closed.Round && closed.Round-c.Round > holdRoundsBehind {
+		return closed.refuseSuperseded()
 	}
-	closure.Until = max(closure.Until, c.Until)
-	closure.LastHoldTime = m.stamp
+	closed.Until = max(closed.Until, c.Until)
+	closed.LastHoldTime = m.stamp
 	if m.tracksStandby() {
-		closure.Standby.update(c.Standby)
+		closed.Standby.update(c.Standby)
 	}
-	if c.Lag >= 0 || closure.CompleteUntil == 0 {
-		closure.CompleteUntil = max(1, m.stamp-max(0, c.Lag))
+	if c.Lag >= 0 || closed.CompleteUntil == 0 {
+		closed.CompleteUntil = max(1, m.stamp-max(0, c.Lag))
 	}
 	return &Answer{Restored: m.state.RestoredBackup == c.Name, Floor: m.floor}
 }
 
 func (m *Machine) applyOpen(b *statestore.Batch, c *Open) (*Answer, error) {
-	closure := &m.state.Closed
-	opensForEarlierImport := c.Mode == OpenSoon && c.Round > closure.Round
+	closed := &m.state.Closed
+	opensForEarlierImport := c.Mode == OpenSoon && c.Round > closed.Round
 	clearsForEarlierImport := c.Mode == OpenCleared && c.Round == 0
 	switch {
-	case closure.Name == "":
+	case closed.Name == "":
 		return &Answer{Restored: c.Round != 0 && m.state.RestoredBackup == c.Name}, nil
-	case closure.Name != c.Name, m.state.Level >= protocol.Level4 && closure.Frozen() != (c.Mode == OpenThawed):
-		return refuseInvalid("%v", closure), nil
-	case c.Round != 0 && c.Round < closure.Round:
-		return closure.refuseSuperseded(), nil
-	case closure.OpensSoon && (c.Mode == OpenCleared || c.Mode == OpenEmpty):
-		return closure.refuseCompleted(), nil
-	case c.Mode == OpenCleared && closure.Reason == ForRestore && m.state.RestoredBackup == c.Name && m.state.Level >= protocol.Level5:
-		a := closure.refuseCompleted()
+	case closed.Name != c.Name, m.state.Level >= protocol.Level4 && closed.Frozen() != (c.Mode == OpenThawed):
+		return refuseInvalid("%v", closed), nil
+	case c.Round != 0 && c.Round < closed.Round:
+		return closed.refuseSuperseded(), nil
+	case closed.OpensSoon && (c.Mode == OpenCleared || c.Mode == OpenEmpty):
+		return closed.refuseCompleted(), nil
+	case c.Mode == OpenCleared && closed.Reason == ForRestore && m.state.RestoredBackup == c.Name && m.state.Level >= protocol.Level5:
+		a := closed.refuseCompleted()
 		a.Restored = true
 		return a, nil
-	case closure.Reason == ForImport && (opensForEarlierImport || clearsForEarlierImport):
+	case closed.Reason == ForImport && (opensForEarlierImport || clearsForEarlierImport):
 		// The command belongs to an earlier import.
-		return closure.refuseSuperseded(), nil
+		return closed.refuseSuperseded(), nil
 	case c.Mode == OpenSoon:
 		m.state.RestoredBackup = c.Name
-		closure.OpensSoon = closure.Reason == ForImport
-		m.state.FollowedArchive = closure.Standby.Source
+		closed.OpensSoon = closed.Reason == ForImport
+		m.state.FollowedArchive = closed.Standby.Source
 		return &Answer{Restored: c.Round != 0}, nil
-	case c.Mode != OpenRestored && !closure.Frozen():
+	case c.Mode != OpenRestored && !closed.Frozen():
 		if a, err := m.ensureEmpty(b, c); a != nil || err != nil {
 			return a, err
 		}
 	}
-	m.state.Closed = Closure{}
+	m.state.Closed = ClosedState{}
 	return new(Answer), nil
 }
 

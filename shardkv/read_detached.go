@@ -96,7 +96,7 @@ func (r *read) runDetached(needs reads.Needs) error {
 			return err
 		}
 		defer reservation.End()
-		r.room.reservedBytes = needs.ReplyBytes + needs.ReplyBytes/4 // The value may have grown.
+		r.memory.reservedBytes = needs.ReplyBytes + needs.ReplyBytes/4 // The value may have grown.
 	}
 	r.claim = admit.Claim{Gate: s.options.Gate}
 	if err := r.claim.Wait(ctx, c.owner, needs.ProgramBytes); err != nil {

@@ -19,9 +19,9 @@ const (
 	watchMemoryFactor = 2
 )
 
-// watchRoom holds the memory reservation and the processor slot of a watch. It implements watches.Room.
+// watchAdmission holds the memory reservation and the processor slot of a watch. It implements watches.Admission.
 // Only the goroutine that reports may call its methods.
-type watchRoom struct {
+type watchAdmission struct {
 	// owner is nil for the watch of a node, which never waits.
 	owner       *admit.Owner
 	reservation *admit.Reservation
@@ -32,8 +32,8 @@ type watchRoom struct {
 	isWaiting atomic.Bool
 }
 
-// HasMemory reports whether there is memory for a message of the given size, without waiting. It implements watches.Room.
-func (r *watchRoom) HasMemory(bytes int) bool {
+// HasMemory reports whether there is memory for a message of the given size, without waiting. It implements watches.Admission.
+func (r *watchAdmission) HasMemory(bytes int) bool {
 	if r.owner == nil || bytes <= max(r.reservedLength, watchSmallBytes) {
 		return true
 	}
@@ -48,8 +48,8 @@ func (r *watchRoom) HasMemory(bytes int) bool {
 	return true
 }
 
-// AwaitMemory waits for the memory for a message of the given size. It implements watches.Room.
-func (r *watchRoom) AwaitMemory(ctx context.Context, bytes int) error {
+// AwaitMemory waits for the memory for a message of the given size. It implements watches.Admission.
+func (r *watchAdmission) AwaitMemory(ctx context.Context, bytes int) error {
 	r.release()
 	return r.wait(ctx, func(ctx context.Context) (err error) {
 		r.reservation, err = r.owner.Take(ctx, bytes*watchMemoryFactor)
@@ -58,8 +58,8 @@ func (r *watchRoom) AwaitMemory(ctx context.Context, bytes int) error {
 	})
 }
 
-// AwaitTurn waits for a processor slot. It implements watches.Room.
-func (r *watchRoom) AwaitTurn(ctx context.Context) error {
+// AwaitTurn waits for a processor slot. It implements watches.Admission.
+func (r *watchAdmission) AwaitTurn(ctx context.Context) error {
 	if r.endTurn != nil {
 		return nil
 	}
@@ -71,7 +71,7 @@ func (r *watchRoom) AwaitTurn(ctx context.Context) error {
 
 // wait calls the function acquire with a timeout, because the watch may hold a view of the store, which keeps old data
 // on disk.
-func (r *watchRoom) wait(ctx context.Context, acquire func(context.Context) error) error {
+func (r *watchAdmission) wait(ctx context.Context, acquire func(context.Context) error) error {
 	if r.owner == nil {
 		return nil
 	}
@@ -84,7 +84,7 @@ func (r *watchRoom) wait(ctx context.Context, acquire func(context.Context) erro
 
 // release gives back the memory and the processor. It is called before each send, because a send may wait
 // for the client.
-func (r *watchRoom) release() {
+func (r *watchAdmission) release() {
 	r.reservation.End()
 	if r.endTurn != nil {
 		r.endTurn()

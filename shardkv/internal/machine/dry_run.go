@@ -10,7 +10,7 @@ import (
 // nothing, and its number is closed.
 //
 // A participant does not know which branch the home will select. So it reports the failures of both, and the Decide
-// tells the home about them. The keys stay locked until then, so what has passed its trial also succeeds at Resolve.
+// tells the home about them. The keys stay locked until then, so what has passed its dry run also succeeds at Resolve.
 
 // Failure is the result that an operation with MustSucceed would have.
 type Failure struct {
@@ -36,7 +36,7 @@ func lastTried(ops []Op) int {
 	return i
 }
 
-func needsTrial(ops []Op) bool { return lastTried(ops) >= 0 }
+func needsDryRun(ops []Op) bool { return lastTried(ops) >= 0 }
 
 // try returns the first failure that the operations would have, or nil. It changes nothing.
 func (x *effects) try(ops []Op) (*Failure, error) {
@@ -102,7 +102,7 @@ func (p *partsRun) try(verdict Verdict) (failures []Failure, err error) {
 	opsBefore := 0
 	for i, sh := range p.shards {
 		ops := p.parts[i].branch(verdict)
-		if needsTrial(ops) {
+		if needsDryRun(ops) {
 			x := p.m.scratch.effectsOn(p.b, sh, p.m.state.Time, p.m)
 			failure, err := x.try(ops)
 			if err != nil {

@@ -39,9 +39,9 @@ func comparesOwnWrite(ops []Op) bool {
 	return false
 }
 
-// TestATrialFindsWhatWouldFail runs random operations on a copy of the replica, without MustSucceed. If one fails there,
+// TestADryRunFindsWhatWouldFail runs random operations on a copy of the replica, without MustSucceed. If one fails there,
 // the write must report it and change no key. Otherwise it must have the same results.
-func TestATrialFindsWhatWouldFail(t *testing.T) {
+func TestADryRunFindsWhatWouldFail(t *testing.T) {
 	defer largestring.SmallPages(20, 7)()
 	var undoneCount, appliedCount int
 	rapid.Check(t, func(t *rapid.T) {
@@ -81,7 +81,7 @@ func TestATrialFindsWhatWouldFail(t *testing.T) {
 	}
 }
 
-func TestATrialSeesEarlierOperations(t *testing.T) {
+func TestADryRunSeesEarlierOperations(t *testing.T) {
 	defer largestring.SmallPages(20, 7)()
 	large := strings.Repeat("x", 30)
 	putIf := func(key string, c Condition, expected string) Op {
@@ -179,8 +179,8 @@ func TestAFrameRefusesACommandThatWouldFail(t *testing.T) {
 	}
 }
 
-// recordTrials applies writes and transactions whose operations must succeed, beside a virtual etcd.
-func recordTrials(t *testing.T, rec *recording) {
+// recordDryRuns applies writes and transactions whose operations must succeed, beside a virtual etcd.
+func recordDryRuns(t *testing.T, rec *recording) {
 	r := rec.newGroup(t, 1)
 	apply := func(c Command) *Answer {
 		a := rec.apply(t, r, c)

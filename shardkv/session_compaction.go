@@ -33,24 +33,24 @@ type writingSession struct {
 	writes int
 }
 
-// countWrite counts a write, and returns the compactions that are due. The argument fold holds the session and the
+// countWrite counts a write, and returns the compactions that are due. The argument session holds the session and the
 // watermark of the write. writersMax limits the sessions that are tracked, and the size of a round derives from it.
 //
 // With the default limit, a round of compactions starts after 1,024 writes. It selects sessions with at
 // least 16 writes each, until they account for 2,048 writes. That is twice as many writes as lie between two
 // rounds, so compaction catches up after a delay. A round has at most 128 commands.
-func (s *sessionCompactor) countWrite(fold machine.CompactSession, writersMax int) (due []machine.CompactSession) {
+func (s *sessionCompactor) countWrite(session machine.CompactSession, writersMax int) (due []machine.CompactSession) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	w := s.writers[fold.ID]
+	w := s.writers[session.ID]
 	if w == nil {
 		if s.writers == nil || len(s.writers) >= writersMax {
 			s.writers = make(map[machine.SessionID]*writingSession)
 		}
-		w = &writingSession{CompactSession: fold}
-		s.writers[fold.ID] = w
+		w = &writingSession{CompactSession: session}
+		s.writers[session.ID] = w
 	}
-	w.Watermark = max(w.Watermark, fold.Watermark)
+	w.Watermark = max(w.Watermark, session.Watermark)
 	w.writes++
 	s.writesSinceRound++
 	roundWrites := max(writersMax/16, 2)
@@ -80,8 +80,8 @@ func (g *group) noteWatermark(host Host, s *flotillav1.Session) {
 	if s.GetWatermark() == 0 || s.Watermark >= s.Lowest || !g.machine.hasTooManySessions.Load() {
 		return
 	}
-	fold := machine.CompactSession{ID: machine.SessionID{Client: s.ClientId, Birth: s.BirthMs}, Watermark: s.Watermark}
-	for _, due := range g.compactor.countWrite(fold, g.machine.state.Limits.WatermarksMax()) {
+	session := machine.CompactSession{ID: machine.SessionID{Client: s.ClientId, Birth: s.BirthMs}, Watermark: s.Watermark}
+	for _, due := range g.compactor.countWrite(session, g.machine.state.Limits.WatermarksMax()) {
 		host.ProposeUrgent(g.id, machine.EncodeCommand(&due), func(multiraft.Result) { g.compactor.inFlight.Add(-1) })
 	}
 }
