@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"context"
 	"slices"
 	"time"
 
@@ -50,14 +49,12 @@ func (c *ReadCounts) countOutcome(name string) {
 	}
 }
 
-// submit hands a request to the node's server, as its gRPC port would.
-func (n *node) submit(q *flotillav1.Request, done func(*flotillav1.Response)) {
-	n.kv.Submit(context.Background(), []*flotillav1.Request{q}, done)
-}
+// readDelayer delays the detached reads of a node.
+type readDelayer struct{ n *node }
 
-// delayRead is shardkv.ReadHooks.Detach.
-func (n *node) delayRead(request uint64, group raft.GroupID, shard shardmap.ShardID, resume func()) {
-	w, wasServed := n.w, isServedIn(n.kv.ShardStatuses(group), shard)
+// delay is shardkv.ReadHooks.Detach.
+func (d readDelayer) delay(request uint64, group raft.GroupID, shard shardmap.ShardID, resume func()) {
+	n, w, wasServed := d.n, d.n.w, isServedIn(d.n.kv.ShardStatuses(group), shard)
 	delayMax := [...]time.Duration{1, 30, 100, 300}[w.rng.IntN(4)] * time.Millisecond
 	n.schedule(w.upTo(delayMax), func() {
 		w.note("read resumes", n.num, request, uint64(shard), nil)

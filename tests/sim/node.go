@@ -178,7 +178,7 @@ func (n *node) start() {
 
 		AskVoters:  ballotCarrier{n}.askVoters,
 		IsMoveHeld: n.control.isMoveHeld,
-		ReadHooks:  &shardkv.ReadHooks{OnOutcome: w.counts.Reads.countOutcome, Detach: n.delayRead},
+		ReadHooks:  &shardkv.ReadHooks{OnOutcome: w.counts.Reads.countOutcome, Detach: readDelayer{n}.delay},
 	})
 	w.note("start", n.num, n.boot, uint64(n.id), nil)
 	w.raft.restarted(n)

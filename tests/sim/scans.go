@@ -148,7 +148,7 @@ func (s scanner) scan(n *node) {
 	}
 	shardscan.AddMergedRun(q, run, merge, 1+w.rng.IntN(20))
 	w.note("scan", n.num, uint64(group), uint64(len(run)), q.String)
-	n.submit(q, s.onResponse)
+	n.kv.Submit(context.Background(), []*flotillav1.Request{q}, s.onResponse)
 }
 
 func (s scanner) onResponse(r *flotillav1.Response) {

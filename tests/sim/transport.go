@@ -336,7 +336,7 @@ func (n *node) serve(q *flotillav1.Request, respond func(*flotillav1.Response)) 
 	proc := n.process
 	// The old release ignores Request.Nearby, and does not set Response.ClockMs.
 	q.Nearby = q.Nearby && n.levels.Highest() != oldRelease
-	n.submit(q, func(r *flotillav1.Response) {
+	n.kv.Submit(context.Background(), []*flotillav1.Request{q}, func(r *flotillav1.Response) {
 		if n.process != proc || n.silent {
 			return
 		}
