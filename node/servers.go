@@ -100,7 +100,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	flotillav1.RegisterClosuresServer(s.grpc, n.closures)
 	flotillav1.RegisterLeadersServer(s.grpc, n.announcer)
 	n.kv.RegisterBackup(s.grpc, n.backupSource)
-	n.pubsub.RegisterWith(s.grpc)
+	n.pubsub.Register(s.grpc)
 	n.connector.Relay.Register(s.grpc)
 	flotillav1.RegisterTunnelsServer(s.grpc, &relay.Tunnels{Relay: n.connector.Relay, WindowBytes: n.clientWindowBytes(), Buffers: n.sockets,
 		TakeSocket: grpcLimiter.TakeSocket})

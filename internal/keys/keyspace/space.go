@@ -147,11 +147,6 @@ func (s *Space) Missing() [][]byte {
 // source does not have yet. The replies of its commands may then be wrong.
 func (s *Space) IsSpeculative() bool { return len(s.missingKeys)+len(s.uncountedMessages) > 0 }
 
-// Guesses is the old name of IsSpeculative. It stays because code outside this module can reach it.
-//
-// Deprecated: Use IsSpeculative.
-func (s *Space) Guesses() bool { return s.IsSpeculative() }
-
 // Torn reports whether a collection's key refers to a page that is gone, because another client changed the collection
 // between the two reads. If so, the results are invalid, and the program must run again on freshly read keys. If all
 // keys were read from one snapshot, the value is damaged, and running again does not help.

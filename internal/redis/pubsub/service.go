@@ -22,11 +22,7 @@ type service struct {
 }
 
 // Register adds the hub's services to a gRPC server.
-func (h *Hub) Register(server *grpc.Server) { h.RegisterWith(server) }
-
-// RegisterWith is like Register, but accepts any registrar. The signature of Register cannot change, because
-// resp.Options makes it public API.
-func (h *Hub) RegisterWith(server grpc.ServiceRegistrar) {
+func (h *Hub) Register(server grpc.ServiceRegistrar) {
 	flotillav1.RegisterPubSubServer(server, service{hub: h})
 	flotillav1.RegisterCursorsServer(server, cursorService{hub: h})
 	flotillav1.RegisterChannelsServer(server, channelService{hub: h})
