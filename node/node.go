@@ -22,7 +22,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/cursors"
 	"github.com/flotilla-kv/flotilla/internal/ops/debugbundle"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
-	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 	"github.com/flotilla-kv/flotilla/internal/storage/datadir"
@@ -246,7 +245,8 @@ func (n *Node) openNetwork(identity logstore.Identity, files openfiles.Shares) (
 	}
 	n.transport, err = transport.New(transport.Options{
 		Logger:      n.logger,
-		Credentials: wire.CredentialsWithOptions{TransportCredentials: n.security.Credentials(), Options: n.traffic.DialOptions()},
+		Credentials: n.security.Credentials(),
+		DialOptions: n.traffic.DialOptions(),
 		Clock:       n.env.clock,
 		Wall:        n.clock.Now,
 		Dial:        n.env.dial,

@@ -133,10 +133,7 @@ func (pc *peerConn) redialIfSilent(now, silentSince time.Time, timeout time.Dura
 }
 
 func (t *Transport) newConn(addr string, dial dialFunc, extraOptions ...grpc.DialOption) (*grpc.ClientConn, error) {
-	if c, ok := t.opts.Credentials.(wire.CredentialsWithOptions); ok {
-		extraOptions = slices.Concat(extraOptions, c.Options)
-	}
-	return grpc.NewClient("passthrough:///"+addr, append(slices.Concat(wire.DialOptions(), wire.NodeDialOptions(), extraOptions),
+	return grpc.NewClient("passthrough:///"+addr, append(slices.Concat(wire.DialOptions(), wire.NodeDialOptions(), extraOptions, t.opts.DialOptions),
 		grpc.WithTransportCredentials(t.opts.Credentials),
 		grpc.WithContextDialer(dial),
 		grpc.WithConnectParams(grpc.ConnectParams{

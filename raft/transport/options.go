@@ -53,6 +53,8 @@ type Options struct {
 	Wall func() int64
 	// Credentials secures outgoing connections. The default is plain text.
 	Credentials credentials.TransportCredentials
+	// DialOptions are further gRPC options for outgoing connections, such as interceptors.
+	DialOptions []grpc.DialOption
 	// Dial defaults to TCP. Tests replace it to inject network faults.
 	Dial dialFunc
 	// Levels holds the feature levels that the node supports and requires. The

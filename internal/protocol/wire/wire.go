@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 )
 
@@ -53,13 +52,6 @@ func DialOptions() []grpc.DialOption {
 // NodeDialOptions identify a connection as that of a node. They must follow DialOptions.
 func NodeDialOptions() []grpc.DialOption {
 	return []grpc.DialOption{grpc.WithUserAgent(NodeAgent), grpc.WithStaticStreamWindowSize(nodeWindowBytes)}
-}
-
-// CredentialsWithOptions lets a node add options to the connections of raft/transport, without making them a part of that
-// package's public API.
-type CredentialsWithOptions struct {
-	credentials.TransportCredentials
-	Options []grpc.DialOption
 }
 
 // ServerOptions are the options for servers.
