@@ -43,7 +43,6 @@ type optionEntry struct {
 }
 
 var optionEntries = map[string]optionEntry{
-	"Lease":    {client.Lease(), nil, "consistency:LEASE"},
 	"Follower": {client.Follower(), nil, "follower:true"},
 	"Stale":    {client.Stale(1234 * time.Millisecond), client.Stale(time.Hour), "staleness_ms:1234"},
 
@@ -93,7 +92,7 @@ var exceptions = map[string]outcome{
 	"Client.Count Limit": warns, "Client.Count KeysOnly": isIgnored, "Client.Count Reverse": isIgnored,
 
 	"Client.Clear Limit": isRefused, "Client.Clear KeysOnly": warns, "Client.Clear Reverse": isRefused, "Client.Clear After": isRefused,
-	"Client.Clear Lease": warns, "Client.Clear Follower": warns, "Client.Clear Stale": warns,
+	"Client.Clear Follower": warns, "Client.Clear Stale": warns,
 
 	"Client.CompareAndSwap IfAbsent": isRefused, "Client.CompareAndSwap IfPresent": isRefused,
 	"Client.CompareAndSwap IfVersion": isRefused, "Client.CompareAndSwap IfValue": isRefused,
@@ -239,7 +238,6 @@ func afterUpdate(use func(*client.Tx)) func(context.Context, *client.Client) (an
 var mistakeEntries = []mistakeEntry{
 	optionMistake("Client.Get", "negative", client.Stale(-1)),
 	optionMistake("Client.Get", "refused", client.Stale(5)),
-	optionMistake("Client.Get", "refused", client.Stale(time.Second), client.Lease()),
 	optionMistake("Client.Get", "", client.Stale(time.Second), client.Follower(), client.Stale(time.Second)),
 	optionMistake("Client.Scan", "Range is empty", client.Range("z", "a")),
 	optionMistake("Client.Scan", "Range is empty", client.Range("k1", "k1")),

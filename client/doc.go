@@ -46,8 +46,8 @@
 // not cross zones. The reads stay linearizable, because the replica first asks the leader for its commit index.
 // If the replica is down or lags, the leader answers.
 //
-// Some reads always go to the leader: those with [Lease], Redis commands on keys of several groups, and
-// transactions that compare keys of several shards. The option has no effect on writes and watches.
+// Some reads always go to the leader: Redis commands on keys of several groups, and transactions that compare
+// keys of several shards. The option has no effect on writes and watches.
 //
 // # Expiry
 //

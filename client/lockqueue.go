@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/keys/lockqueue"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
@@ -119,7 +120,7 @@ func (l *Lock) awaitTurn(ctx context.Context) error {
 	// might find a predecessor again and again that is gone.
 	var options []ScanOption
 	if l.client.Map().Level >= protocol.Level7 {
-		options = []ScanOption{Lease()} // See "The first scan" in package lockqueue.
+		options = []ScanOption{readOption{consistency: flotillav1.Consistency_LEASE}} // See "The first scan" in package lockqueue.
 	}
 	for tries := 0; ; tries++ {
 		claimed, err := l.claimOrWait(waitCtx, options)

@@ -29,27 +29,26 @@ func (o readOption) applyRead(q *flotillav1.Request) {
 		q.Follower = true
 		return
 	}
-	isUnitless := lacksUnit(o.staleness)
-	excludesEarlier := q.Consistency != flotillav1.Consistency_LINEARIZABLE && q.Consistency != o.consistency
-	q.Consistency = o.consistency
-	if isUnitless || excludesEarlier {
-		q.Consistency = invalidConsistency
+	if lacksUnit(o.staleness) || q.Consistency == unitlessStaleness {
+		q.Consistency = unitlessStaleness
+		return
 	}
+	q.Consistency = o.consistency
 	q.StalenessMs = uint32(min(millis(o.staleness), math.MaxUint32))
 }
 
 // Options cannot return errors, so they mark their request with one of these values, which checkRequest refuses.
 const (
-	invalidConsistency flotillav1.Consistency   = -1
-	twoConditions      flotillav1.Put_Condition = -1
-	unitlessTTL        int64                    = math.MinInt64
-	expiryIn1970       int64                    = math.MinInt64
+	unitlessStaleness flotillav1.Consistency   = -1
+	twoConditions     flotillav1.Put_Condition = -1
+	unitlessTTL       int64                    = math.MinInt64
+	expiryIn1970      int64                    = math.MinInt64
 )
 
 var (
-	errInvalidConsistency = fmt.Errorf("%w: a read takes either Lease or Stale, and the bound of Stale must not be below a millisecond", ErrInvalid)
-	errUnitlessTTL        = unitlessError("the TTL")
-	errExpiryIn1970       = fmt.Errorf("%w: the time of ExpireAt is before 1971: check its unit, or pass time.Time{} for no expiry", ErrInvalid)
+	errUnitlessStaleness = unitlessError("the bound of Stale")
+	errUnitlessTTL       = unitlessError("the TTL")
+	errExpiryIn1970      = fmt.Errorf("%w: the time of ExpireAt is before 1971: check its unit, or pass time.Time{} for no expiry", ErrInvalid)
 )
 
 // lacksUnit reports whether a duration is positive, but below the resolution of the cluster's times.
@@ -78,12 +77,6 @@ func readMistakes(options []ReadOption) (ms mistakes) {
 		}
 	}
 	return ms
-}
-
-// Lease asks the leader to serve a read under its lease, without asking its followers. Only test builds of a node do
-// that. Release builds ignore the option: the read is linearizable, and costs as much as a default read.
-func Lease() ReadOption {
-	return readOption{consistency: flotillav1.Consistency_LEASE}
 }
 
 // Follower lets any replica answer. The read is still linearizable, because the replica first

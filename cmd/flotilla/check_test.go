@@ -13,7 +13,7 @@ import (
 func TestCheckOfASoundCluster(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		s := newKVStub(t)
-		code, out, stderr := runCommand(t, "check", "--server", s.addr, "--duration", "300ms", "--follower", "--lease", "-o", "json")
+		code, out, stderr := runCommand(t, "check", "--server", s.addr, "--duration", "300ms", "--follower", "-o", "json")
 		if code != exitOK {
 			t.Fatalf("check exits with %d, want success: %s%s", code, out, stderr)
 		}

@@ -117,17 +117,6 @@ func TestTxnWithAnOperationThatFails(t *testing.T) {
 	}
 }
 
-func TestHelpPromisesNoLeases(t *testing.T) {
-	for _, command := range []string{"get", "check"} {
-		_, out, _ := runCommand(t, command, "--help")
-		for line := range strings.Lines(out) {
-			if strings.Contains(line, "--lease") && !strings.Contains(line, "no effect") {
-				t.Errorf("%s: got %q, want it to say that --lease has no effect", command, line)
-			}
-		}
-	}
-}
-
 // TestPutRefusesNegativeVersion checks that an invalid version does not make the write unconditional.
 func TestPutRefusesNegativeVersion(t *testing.T) {
 	s := newKVStub(t)

@@ -26,7 +26,7 @@ func TestUsageErrors(t *testing.T) {
 		{"dev --replace-after 0", "--replace-after 0s: want at least 1s (see flotilla dev --help)"},
 		{"node nonsense", `unknown command "nonsense": want flotilla node can-stop, drain, list, maintain, remove or scale (see flotilla node --help)`},
 		{"node", "missing subcommand: want flotilla node can-stop, drain, list, maintain, remove or scale (see flotilla node --help)"},
-		{"get a --lease --follower", "--follower and --lease cannot be used together (see flotilla get --help)"},
+		{"get a --stale 1s --follower", "--follower and --stale cannot be used together (see flotilla get --help)"},
 		{"node maintain n1 --for 2d", `--for "2d": want hours, such as 48h for two days (see flotilla node maintain --help)`},
 		{"get a --timeout soon", `--timeout "soon": want a duration such as 500ms, 30s or 5m (see flotilla get --help)`},
 		{"get a --timeout", "--timeout needs a value (see flotilla get --help)"},

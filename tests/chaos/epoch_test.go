@@ -107,7 +107,7 @@ func beginEpoch(cs *clients, name string, seed uint64) *epoch {
 	}
 	plan := history.Plan{
 		Clients: registerClients, Keys: registerKeys, Duration: epochMax, OpTimeout: opTimeout, Pause: cs.pause,
-		Prefix: name + "-register-", Reads: []history.Route{history.Follower, history.Lease}, Seed: seed,
+		Prefix: name + "-register-", Reads: []history.Route{history.Follower}, Seed: seed,
 	}
 	e.running.Go(func() { e.history = history.Record(ctx, randomStore(doors), plan) })
 	for i := range 2 {

@@ -123,7 +123,6 @@ func goCalls(ctx context.Context, kv *client.Client, a, b string) map[string]fun
 	return map[string]func() error{
 		"command":       func() error { return errorOnly(kv.Do(ctx, "COPY", b, a, "REPLACE")) },
 		"get":           func() error { return errorOnly(kv.Get(ctx, a)) },
-		"lease read":    func() error { return errorOnly(kv.Get(ctx, a, client.Lease())) },
 		"follower read": func() error { return errorOnly(kv.Get(ctx, a, client.Follower())) },
 		"stale read":    func() error { return errorOnly(kv.Get(ctx, a, client.Stale(time.Minute))) },
 		"put":           func() error { return errorOnly(kv.Put(ctx, a, value)) },

@@ -33,8 +33,6 @@ const (
 	Direct Route = "go"
 	// Follower is a read that any replica may serve.
 	Follower Route = "go follower"
-	// Lease is a read that the leader may serve by its lease.
-	Lease Route = "go lease"
 )
 
 // Op is a recorded operation. Values are decimal integers, so that every kind of operation

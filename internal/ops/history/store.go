@@ -48,11 +48,8 @@ func (r *recorder) useStore(ctx context.Context, clientID int) {
 func isDenied(err error) bool { return err != nil && strings.Contains(err.Error(), "NOPERM ") }
 
 func (r Route) readOptions() []client.ReadOption {
-	switch r {
-	case Follower:
+	if r == Follower {
 		return []client.ReadOption{client.Follower()}
-	case Lease:
-		return []client.ReadOption{client.Lease()}
 	}
 	return nil
 }

@@ -117,8 +117,8 @@ func terminalText(value []byte) string {
 func newGetCommand(g *cli.Globals) *cobra.Command {
 	d := &dataFlags{Globals: g}
 	var (
-		lease, follower bool
-		stale           time.Duration
+		follower bool
+		stale    time.Duration
 	)
 	command := d.add(&cobra.Command{
 		Use:   "get KEY",
@@ -135,9 +135,6 @@ Only --stale gives a weaker guarantee.`,
 		Args: cli.CheckArgs,
 	}, func(ctx context.Context, c *client.Client, out io.Writer, args []string) error {
 		var options []client.ReadOption
-		if lease {
-			options = append(options, client.Lease())
-		}
 		if follower {
 			options = append(options, client.Follower())
 		}
@@ -160,10 +157,9 @@ Only --stale gives a weaker guarantee.`,
 		}
 		return writeValue(out, item.Value)
 	})
-	command.Flags().BoolVar(&lease, "lease", false, "no effect: released nodes have no leases")
 	command.Flags().BoolVar(&follower, "follower", false, "let any replica serve the read; still linearizable")
 	command.Flags().DurationVar(&stale, "stale", 0, "accept a value that is at most this old, from any replica (0 means never)")
-	command.MarkFlagsMutuallyExclusive("lease", "follower", "stale")
+	command.MarkFlagsMutuallyExclusive("follower", "stale")
 	g.AddOutputFlag(command)
 	return command
 }

@@ -24,10 +24,10 @@ import (
 type checkOptions struct {
 	*cli.Globals
 	history.Plan
-	lease, follower bool
-	redis           redisCheck
-	searchMax       time.Duration
-	htmlFile        string
+	follower  bool
+	redis     redisCheck
+	searchMax time.Duration
+	htmlFile  string
 }
 
 // CheckJSON is the result of flotilla check.
@@ -82,8 +82,6 @@ The command uses keys of its own, named check-..., and deletes them at the end.`
 	flags.IntVar(&o.Keys, "keys", 8, "number of keys that the clients share")
 	flags.DurationVar(&o.Duration, "duration", 10*time.Second, "time to record operations")
 	flags.DurationVar(&o.OpTimeout, "timeout", 5*time.Second, "give up an operation after this time; its outcome is then unknown")
-	flags.BoolVar(&o.lease, "lease", false,
-		"no effect on released nodes; in builds for tests, let leaders serve some reads by their lease")
 	flags.BoolVar(&o.follower, "follower", false, "let followers serve some reads of the Go clients; they do unless you write --follower=false")
 	o.redis.addFlags(flags)
 	flags.DurationVar(&o.searchMax, "search", time.Minute, "give up the search for a verdict after this time")
@@ -124,9 +122,6 @@ func (o *checkOptions) completeOptions() error {
 	}
 	if o.searchMax <= 0 {
 		return cli.Usagef("--search %v: want more than 0", o.searchMax)
-	}
-	if o.lease {
-		o.Reads = append(o.Reads, history.Lease)
 	}
 	if o.follower {
 		o.Reads = append(o.Reads, history.Follower)
