@@ -350,7 +350,7 @@ var optionsMistakes = map[string]func(*client.Options){
 var exactArguments = strings.Fields(`
 	Options.Timeout Options.ClusterName Options.User Options.Password Options.CallsMax Options.BytesMax Options.Logger Options.Tracer
 	Options.Dialer Options.Maps Options.Clock Options.ClusterClock Options.Rand
-	New CheckServer GRPCDialer.Dial GRPCDialer.DialWatches Client.Submit Client.Forward Lane.Submit Client.Outcome
+	New CheckServer GRPCDialer.Dial Client.Submit Client.Outcome
 	ConditionError.Is CommandError.Is UnknownOutcomeError.Is
 	Client.Append Client.Incr Client.Persist Client.Batch Client.Eval Client.Update Tx.Get Tx.Prefetch
 	GetOp AppendOp IncrOp CommandOp Exists Absent VersionIs ValueIs
@@ -371,7 +371,9 @@ type publicAPI struct {
 func readAPI(t *testing.T) publicAPI {
 	api := publicAPI{options: make(map[string]string), calls: make(map[string]string)}
 	for field := range reflect.TypeFor[client.Options]().Fields() {
-		api.others = append(api.others, "Options."+field.Name)
+		if field.IsExported() {
+			api.others = append(api.others, "Options."+field.Name)
+		}
 	}
 	for _, path := range must(filepath.Glob("*.go")) {
 		if strings.HasSuffix(path, "_test.go") {

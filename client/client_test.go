@@ -12,6 +12,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/routing/nodeapi"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
@@ -335,7 +336,7 @@ func TestTxnSkipsVersions(t *testing.T) {
 			func() error { _, err := c.Txn().Then(puts...).SkipVersions().Commit(ctx); return err },
 			func() error {
 				done := make(chan error, 1)
-				c.NewLane().SkipVersions().Submit(&flotillav1.Request{Ops: wireOps(puts)}, func(_ *flotillav1.Response, err error) { done <- err })
+				nodeapi.NewLane(c).Submit(&flotillav1.Request{Ops: wireOps(puts)}, func(_ *flotillav1.Response, err error) { done <- err })
 				return <-done
 			},
 		}
@@ -893,7 +894,7 @@ func TestALaneKeepsItsOrder(t *testing.T) {
 			return nil, false
 		}
 		c := f.client(Options{})
-		lane := c.NewLane()
+		lane := nodeapi.NewLane(c)
 		var done sync.WaitGroup
 		var callbacks [300]atomic.Int32
 		want := ""

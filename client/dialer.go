@@ -60,8 +60,7 @@ func (d *clusterDialer) Dial(ctx context.Context, target Target, deliver func([]
 	return conn, nil
 }
 
-// DialWatches implements WatchDialer.
-func (d *clusterDialer) DialWatches(target Target) (WatchConn, error) {
+func (d *clusterDialer) dialWatches(target Target) (channel, *traffic, error) {
 	incoming := newTraffic(func() { d.longMessages.Add(1) })
-	return grpcWatchConn{d.connector.Conn(target.reach(), forWatches, incoming.count), incoming}, nil
+	return d.connector.Conn(target.reach(), forWatches, incoming.count), incoming, nil
 }

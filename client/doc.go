@@ -25,8 +25,8 @@
 //   - Which node serves a key: [Client.Locate], [Client.Routes], [Client.GroupByNode]. Counters: [Client.Stats].
 //   - A cluster for a test: package [github.com/flotilla-kv/flotilla/node/flotillatest].
 //
-// Applications can ignore [Client.Submit], [Lane], [MapSource], [Target], and the types whose names
-// end in Dialer, Conn or Stream, except for [Stream] itself. They exist for nodes and proxies.
+// Most programs can ignore [Client.Submit], [Dialer], [Conn], [Target] and [MapSource]. They exist for proxies and for
+// other transports.
 //
 // # Consistency
 //
@@ -97,30 +97,20 @@
 // watcher reports a reset and delivers the current keys. [Client.WatchNames] reports only the names of
 // changed keys.
 //
-// # How it works
+// # Feature levels
 //
-// Package routing decides where to send each request and what to do after an answer. It is a
-// pure state machine. This package calls it under a lock, and sends and receives afterwards.
-// There is one connection to each node. Requests that are queued while a message is being sent
-// go into the next message together. Large requests get a second connection, and urgent ones a third
-// if the first is congested. Watches share another connection with the streams of shard maps and of announcements.
-//
-// # Terms in the source
-//
-//   - Shard: a hash bucket of keys. A Raft group serves several shards, and the shard map says which ones.
-//   - Session: numbers the writes of a client, so that a write takes effect once even if it is sent again.
-//   - Lane: the requests of one caller. Those for the same shard take effect in order.
-//   - Link: the client's connections to one node.
-//   - Router: the state machine of package routing.
-//   - Announcement: a node's message that a group has a new leader, or a shard a new group.
-//   - Probe: an empty read, which makes the router find the leader of a shard's group.
-//   - Moment: a reading of a group's hybrid logical clock.
-//   - Place: the key of one holder or waiter in the queue of a [Lock].
-//   - Claim: the write with which the first waiter of a [Lock] marks its place as the holder.
-//   - Tenure: the time in which a [Lock] or an [Owner] is held, with its renewals.
-//   - Gate: the semaphore that enforces [Options].CallsMax and [Options].BytesMax.
-//   - Frame: one request with small commands of many callers. The router packs calls into frames. A node's Redis port
-//     submits commands that it has already encoded in this format (Request.Frame).
-//   - Sign of life: an empty message, with which a node says that it is still working on requests.
-//   - Feature level: a number that says which features a cluster may use. It rises when an upgrade is finished.
+// Some behavior depends on the cluster's feature level, which rises when the operator finishes an upgrade. The methods
+// concerned say so.
 package client
+
+// How the client works
+//
+// Package routing decides where to send each request and what to do after a response. It is a pure state machine, and
+// its documentation explains sessions, lanes and frames. This package calls it under a lock, and sends and receives
+// afterwards.
+//
+// There is one connection to each node (link.go). Requests that are queued while a message is being sent go into the next
+// message together. Large requests get a second connection, and urgent ones a third if the first is congested. Watches
+// share another connection with the streams of shard maps and of leader announcements (watchconn.go).
+//
+// Nodes run this client too. Package nodeapi has what only they need.

@@ -14,25 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Forward carries out a request of another program that names no group, and returns the response for that program. A
-// node uses it for such a request to KV.Do. It has the rights of this client, so the caller must check the program's
-// rights first, and set the Keys of each Run. Failures are responses too. They never ask for routing, as NOT_LEADER and
-// MOVED would.
-//
-// Unlike Submit, Forward keeps the Session of a write, so the write takes effect once even if the program repeats it
-// through another client. It covers all shards that the request concerns, or responds with INVALID:
-//
-//   - Keys of several shards are used in one transaction. If it writes, it must have no Session.
-//   - A Scan returns one page of all shards in key order, or counts the keys of its whole range. It must be the only
-//     operation.
-//   - A Clear is refused.
-//
-// The last two rules do not apply if the prefix has a whole tag, and all other keys are in the shard of that tag.
-//
-// From feature level 9 on, a request with several operations changes nothing if one fails, unless it has Independently.
-//
-// The context sets the time limit, and TimeoutMs is not used. The request must not be changed during the call.
-func (c *Client) Forward(ctx context.Context, request *flotillav1.Request) *flotillav1.Response {
+// forward implements nodeapi.Forward, which describes it.
+func (c *Client) forward(ctx context.Context, request *flotillav1.Request) *flotillav1.Response {
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 	f := forwarding{client: c, request: request}
@@ -45,7 +28,7 @@ func (c *Client) Forward(ctx context.Context, request *flotillav1.Request) *flot
 	return response
 }
 
-// forwarding is one call of Client.Forward.
+// forwarding is one call of Client.forward.
 type forwarding struct {
 	client  *Client
 	request *flotillav1.Request

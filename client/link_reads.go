@@ -101,6 +101,6 @@ func readsValues(q *flotillav1.Request) bool {
 
 // isToOwnNode reports whether the link stays within the node that runs the client.
 func (l *link) isToOwnNode() bool {
-	self := selfOf(l.client.options.Dialer)
+	self := l.client.options.node().Self
 	return self != nil && self() == l.target.Node
 }

@@ -7,7 +7,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -39,14 +38,9 @@ const (
 // listeners receives announcements and shard maps from several nodes.
 type listeners struct {
 	client *Client
-	// lacksGRPC is set if the dialer has made a connection that cannot carry the streams.
-	lacksGRPC atomic.Bool
 }
 
-func (l *listeners) canListen() bool {
-	_, ok := l.client.options.Dialer.(WatchDialer)
-	return ok && !l.lacksGRPC.Load()
-}
+func (l *listeners) canListen() bool { return l.client.watchDialer != nil }
 
 // listenerEnd says how the stream of a node has ended.
 type listenerEnd struct {
@@ -99,17 +93,11 @@ func (l *listeners) run(ctx context.Context, table *leaders.Table) {
 // listen receives from one node until that fails or ctx ends.
 func (l *listeners) listen(ctx context.Context, table *leaders.Table, target Target) (wasServed bool, err error) {
 	c := l.client
-	conn, err := c.watchConns.acquire(c.options.Dialer.(WatchDialer), target)
+	conn, err := c.watchConns.acquire(c.watchDialer, target)
 	if err != nil {
 		return false, err
 	}
 	defer c.watchConns.release(conn, false /* isUnusable */)
-	grpcConn, ok := conn.WatchConn.(grpcWatchConn)
-	if !ok {
-		l.lacksGRPC.Store(true)
-		c.routes.changed.Fire()
-		return false, nil
-	}
 	var receiving sync.WaitGroup
 	defer receiving.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -117,12 +105,12 @@ func (l *listeners) listen(ctx context.Context, table *leaders.Table, target Tar
 	if c.watch != nil {
 		// The node at which the client watches the map may be frozen, and an announcement may name a new node or group.
 		receiving.Go(func() {
-			if stream, err := c.watch.subscribe(ctx, grpcConn.cc); err == nil {
+			if stream, err := c.watch.subscribe(ctx, conn.channel); err == nil {
 				_ = stream.receiveAll() // The stream of announcements fails too if the connection does.
 			}
 		})
 	}
-	return table.Listen(ctx, target.Node, grpcConn.cc, &flotillav1.WatchLeadersRequest{ClusterId: target.ClusterID})
+	return table.Listen(ctx, target.Node, conn.channel, &flotillav1.WatchLeadersRequest{ClusterId: target.ClusterID})
 }
 
 // listenerChoice decides which nodes a client listens to. It does no I/O.

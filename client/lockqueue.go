@@ -234,7 +234,7 @@ func (c *Client) watchAsHolder(ctx context.Context, key string) error {
 }
 
 func (c *Client) watchUntilGone(ctx context.Context, key string) error {
-	if _, ok := c.options.Dialer.(WatchDialer); !ok {
+	if c.watchDialer == nil {
 		return errNoWatch
 	}
 	w, err := c.Watch(ctx, key, WithState(), endIfBusy)

@@ -206,7 +206,7 @@ func (w *mapWatch) open(ctx context.Context, s *watchedStream, timeout time.Dura
 	s.release = func() { w.conns.release(conn, true /* isUnusable */) } // The next attempt gets a new connection.
 	timer := time.AfterFunc(timeout, s.cancel)
 	defer timer.Stop()
-	s.mapStream, err = w.subscribe(ctx, conn.WatchConn.(grpcWatchConn).cc)
+	s.mapStream, err = w.subscribe(ctx, conn.channel)
 	if err != nil || s.base.Map != nil {
 		return err
 	}

@@ -15,6 +15,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/routing/nodeapi"
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -317,12 +318,12 @@ func TestAForwardedRequestIsAllOrNothingOnANode(t *testing.T) {
 		},
 	} {
 		q := &flotillav1.Request{Ops: []*flotillav1.Op{incr(a), incr(b)}}
-		r := c.Forward(ctx, q)
+		r := nodeapi.Forward(ctx, c, q)
 		if r.Code != flotillav1.Code_INVALID || !r.Undone || len(r.Failures) != 1 || r.Failures[0].Index != 1 || must(c.Delete(ctx, a)).Existed {
 			t.Errorf("%s: got %v, want that the second undoes the first", name, r)
 		}
 		q.Independently = true
-		if r := c.Forward(ctx, q); r.Code != flotillav1.Code_OK || !must(c.Delete(ctx, a)).Existed {
+		if r := nodeapi.Forward(ctx, c, q); r.Code != flotillav1.Code_OK || !must(c.Delete(ctx, a)).Existed {
 			t.Errorf("%s with independently: got %v, want that the first takes effect", name, r)
 		}
 	}
@@ -341,12 +342,10 @@ func TestClearCountsOnANode(t *testing.T) {
 	}
 }
 
-// The calls of a lane take effect in order, even if several of them are packed into one request (a frame) and the
-// group refuses some of the calls in it.
+// The calls of a lane take effect in order, even if the group refuses one of them in a frame.
 func TestALaneOnANode(t *testing.T) {
 	c := connect(t)
-	wait.For(t, "the cluster has frames", func() bool { return c.Map() != nil && c.Map().Level >= protocol.Level4 })
-	lane, versions := c.NewLane(), make([]uint64, 300)
+	lane, versions := nodeapi.NewLane(c), make([]uint64, 300)
 	var done sync.WaitGroup
 	for i := range versions {
 		put := &flotillav1.Put{Key: []byte("node:lane"), Previous: i == 201}

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
+
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
@@ -16,18 +18,19 @@ import (
 // the field watch.
 type stubWatches struct {
 	Dialer
-	watch                  func(context.Context) (WatchStream, error)
+	channel
+	watch                  func(context.Context) error
 	dials, closes, streams atomic.Int64
 }
 
-func (d *stubWatches) DialWatches(Target) (WatchConn, error) {
+func (d *stubWatches) dialWatches(Target) (channel, *traffic, error) {
 	d.dials.Add(1)
-	return d, nil
+	return d, newTraffic(nil), nil
 }
 
-func (d *stubWatches) Watch(ctx context.Context, _ *flotillav1.WatchRequest) (WatchStream, error) {
+func (d *stubWatches) NewStream(ctx context.Context, _ *grpc.StreamDesc, _ string, _ ...grpc.CallOption) (grpc.ClientStream, error) {
 	d.streams.Add(1)
-	return d.watch(ctx)
+	return nil, d.watch(ctx)
 }
 
 func (d *stubWatches) Close() error {
@@ -35,14 +38,14 @@ func (d *stubWatches) Close() error {
 	return nil
 }
 
-func brokenWatch(context.Context) (WatchStream, error) { return nil, errors.New("too many open files") }
+func brokenWatch(context.Context) error { return errors.New("too many open files") }
 
-func silentWatch(ctx context.Context) (WatchStream, error) {
+func silentWatch(ctx context.Context) error {
 	<-ctx.Done()
-	return nil, ctx.Err()
+	return ctx.Err()
 }
 
-func withStubWatches(t *testing.T, level uint32, watch func(context.Context) (WatchStream, error)) (*fakeCluster, *Client, *stubWatches) {
+func withStubWatches(t *testing.T, level uint32, watch func(context.Context) error) (*fakeCluster, *Client, *stubWatches) {
 	f := newFakeCluster(t, 1)
 	f.withLock(func() { f.level = level })
 	d := &stubWatches{Dialer: f.dialer(), watch: watch}
@@ -111,7 +114,7 @@ func TestShortLocksOpenFewConnections(t *testing.T) {
 }
 
 func TestCallersPollIfWatchesFail(t *testing.T) {
-	for _, watch := range []func(context.Context) (WatchStream, error){brokenWatch, silentWatch} {
+	for _, watch := range []func(context.Context) error{brokenWatch, silentWatch} {
 		loopback.Virtual(t, func(t *testing.T) {
 			_, c, d := withStubWatches(t, 5 /* level */, watch)
 			first := mustLock(t, c, "job")
@@ -129,7 +132,7 @@ func TestCallersPollIfWatchesFail(t *testing.T) {
 }
 
 func TestAPopWithoutAWatchOutlastsAnOutage(t *testing.T) {
-	for _, watch := range []func(context.Context) (WatchStream, error){brokenWatch, silentWatch} {
+	for _, watch := range []func(context.Context) error{brokenWatch, silentWatch} {
 		loopback.Virtual(t, func(t *testing.T) {
 			f, c, d := withStubWatches(t, 2 /* level */, watch)
 			outageEnds := time.Now().Add(20 * time.Second)

@@ -47,10 +47,7 @@ type silenceTimer struct {
 
 // newSilenceTimer returns a running timer for a stream of the connection.
 func (c *watchConn) newSilenceTimer(onSilence func()) *silenceTimer {
-	s := &silenceTimer{traffic: newTraffic(nil), onSilence: onSilence}
-	if conn, ok := c.WatchConn.(grpcWatchConn); ok {
-		s.traffic = conn.traffic
-	}
+	s := &silenceTimer{traffic: c.traffic, onSilence: onSilence}
 	s.start()
 	return s
 }

@@ -108,7 +108,7 @@ func bytesOfAll(names []string) [][]byte {
 // begin starts run, and waits until a node has confirmed the subscription.
 func (s *Subscription) begin(ctx context.Context) error {
 	c := s.client
-	if _, ok := c.options.Dialer.(WatchDialer); !ok {
+	if c.watchDialer == nil {
 		return errNoSubscriptions
 	}
 	ctx, cancel := c.withDefaultTimeout(ctx)
@@ -218,21 +218,17 @@ func subscriptionNodes(m *shardmap.Map, zone, failedAddr string) []shardmap.Node
 
 // listen subscribes at one node, and delivers its messages until the stream ends.
 func (s *Subscription) listen(target Target) (served bool, err error) {
-	conn, err := s.client.watchConns.acquire(s.client.options.Dialer.(WatchDialer), target)
+	conn, err := s.client.watchConns.acquire(s.client.watchDialer, target)
 	if err != nil {
 		return false, err
 	}
 	ctx, cancel := context.WithCancelCause(s.ctx)
 	defer cancel(nil)
 	defer func() { s.client.watchConns.release(conn, context.Cause(ctx) == errSilent) }()
-	grpcWatch, ok := conn.WatchConn.(grpcWatchConn)
-	if !ok {
-		return false, errNoSubscriptions
-	}
 	silence := conn.newSilenceTimer(func() { cancel(errSilent) })
 	defer silence.stop()
 	q := &flotillav1.SubscribeRequest{ClusterId: target.ClusterID, Channels: s.channels, Patterns: s.patterns}
-	stream, err := flotillav1.NewChannelsClient(grpcWatch.cc).Subscribe(ctx, q)
+	stream, err := flotillav1.NewChannelsClient(conn.channel).Subscribe(ctx, q)
 	for err == nil {
 		var response *flotillav1.SubscribeResponse
 		response, err = stream.Recv()

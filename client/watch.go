@@ -252,8 +252,8 @@ func (c *Client) newWatcher(ctx context.Context, spec watchSpec, options []Watch
 	if err := mapper.err(); err != nil {
 		return nil, err
 	}
-	if _, ok := c.options.Dialer.(WatchDialer); !ok {
-		return nil, fmt.Errorf("%w: the Dialer of this client does not support watches", ErrInvalid)
+	if c.watchDialer == nil {
+		return nil, fmt.Errorf("%w: watches need a GRPCDialer", ErrInvalid)
 	}
 	m, err := c.WaitMap(ctx)
 	if err != nil {

@@ -1,37 +1,40 @@
 package client
 
 import (
-	"context"
 	"slices"
 	"sync"
 	"time"
 
-	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+
 	"github.com/flotilla-kv/flotilla/internal/network/reach"
 )
 
-// WatchDialer is the interface with which a Dialer supports watches. It exists for nodes, and applications do not need it.
-type WatchDialer interface {
-	// DialWatches returns a connection for watches to a node. It may connect later, with
-	// the first watch.
-	DialWatches(to Target) (WatchConn, error)
+// watchDialer makes connections for watches, subscriptions and announcements. Calls use other connections, so that a
+// watch that is not read cannot block them.
+type watchDialer interface {
+	// dialWatches returns a connection to a node. It may connect later, with the first stream.
+	dialWatches(to Target) (channel, *traffic, error)
 }
 
-// WatchConn is a connection that any number of watches share.
-type WatchConn interface {
-	// Watch begins a watch, which ends with ctx.
-	Watch(ctx context.Context, q *flotillav1.WatchRequest) (WatchStream, error)
-	// Close ends the connection and its watches.
-	Close() error
+// watchDialerOf returns the watchDialer of a client, or nil if it has none.
+func watchDialerOf(o *Options) watchDialer {
+	if options := o.node().WatchOptions; options != nil {
+		return nodeWatchDialer(options)
+	}
+	d, _ := o.Dialer.(watchDialer) // A program's own Dialer has the method if it embeds a GRPCDialer.
+	return d
 }
 
-// WatchStream is the stream of a node's messages to a watch.
-type WatchStream interface {
-	// Recv waits for the next message.
-	Recv() (*flotillav1.WatchResponse, error)
-}
+// nodeWatchDialer is the watchDialer of a client inside a node.
+type nodeWatchDialer func() (credentials.TransportCredentials, []grpc.DialOption)
 
-var _ WatchDialer = (*GRPCDialer)(nil)
+func (options nodeWatchDialer) dialWatches(to Target) (channel, *traffic, error) {
+	var d GRPCDialer
+	d.Credentials, d.Options = options()
+	return d.dialWatches(to)
+}
 
 const (
 	// watchConnStreamsMax limits the streams on one connection. A node allows 1,024, and gRPC blocks any beyond that.
@@ -48,7 +51,8 @@ type watchConns struct {
 }
 
 type watchConn struct {
-	WatchConn
+	channel
+	traffic     *traffic
 	addr        string
 	streamCount int
 	// idleTimer closes the connection. It is nil while there are streams.
@@ -56,27 +60,25 @@ type watchConn struct {
 }
 
 // acquire returns a connection to the target for one more stream. The caller must pass it to release or releaseHealthy.
-func (s *watchConns) acquire(d WatchDialer, target Target) (*watchConn, error) {
+func (s *watchConns) acquire(d watchDialer, target Target) (*watchConn, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	conn := s.reuse(target.Addr)
 	if conn == nil {
-		newConn, err := d.DialWatches(target)
+		cc, incoming, err := d.dialWatches(target)
 		if err != nil {
 			return nil, err
 		}
 		if s.byAddr == nil {
 			s.byAddr = make(map[string][]*watchConn)
 		}
-		conn = &watchConn{WatchConn: newConn, addr: target.Addr}
+		conn = &watchConn{channel: cc, traffic: incoming, addr: target.Addr}
 		s.byAddr[target.Addr] = append(s.byAddr[target.Addr], conn)
 	}
-	if grpcWatch, ok := conn.WatchConn.(grpcWatchConn); ok {
-		if cc, ok := grpcWatch.cc.(*reach.Conn); ok {
-			// Update the expected node. The connection may have been made for an address in Options.Servers, or for a
-			// node that had the address before.
-			cc.SetTarget(target.reach())
-		}
+	if cc, ok := conn.channel.(*reach.Conn); ok {
+		// Update the expected node. The connection may have been made for an address in Options.Servers, or for a
+		// node that had the address before.
+		cc.SetTarget(target.reach())
 	}
 	conn.streamCount++
 	return conn, nil

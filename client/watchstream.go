@@ -241,7 +241,7 @@ func (s *watchStream) read() (needsBackoff, stopped bool) {
 	if m := w.client.Map(); m != nil {
 		target.ClusterID = m.ClusterID
 	}
-	conn, err := w.client.watchConns.acquire(w.client.options.Dialer.(WatchDialer), target)
+	conn, err := w.client.watchConns.acquire(w.client.watchDialer, target)
 	if err != nil {
 		s.recordFailure(target, nil, err)
 		s.reportEnd(leader, &flotillav1.WatchResponse{Code: flotillav1.Code_UNAVAILABLE})
@@ -331,7 +331,7 @@ func (s *watchStream) receive(conn *watchConn, target Target) (lastMessage *flot
 		s.stop()
 	})
 	defer silence.stop()
-	stream, err := conn.Watch(s.ctx, s.request(target))
+	stream, err := flotillav1.NewKVClient(conn.channel).Watch(s.ctx, s.request(target))
 	for err == nil {
 		silence.start()
 		var response *flotillav1.WatchResponse

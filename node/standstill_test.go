@@ -42,13 +42,12 @@ func TestANodeSaysThatItStandsStill(t *testing.T) {
 		if _, body := stuck.get("/metrics"); !strings.Contains(body, "flotilla_standstills_total 1") {
 			t.Errorf("no standstill in the metrics:\n%s", body)
 		}
-		ownDialer := stuck.servers.pool.NewDialer()
-		if id := ownDialer.Self(); id != 0 {
+		if id := stuck.servers.pool.Self(); id != 0 {
 			t.Errorf("reads go to replicas of node %d, which stands still", id)
 		}
 		resume()
 		cl.Settle()
-		if id := ownDialer.Self(); id != stuck.id() {
+		if id := stuck.servers.pool.Self(); id != stuck.id() {
 			t.Errorf("after the standstill, the node's own client has the node ID %d, want %d", id, stuck.id())
 		}
 	})

@@ -58,7 +58,7 @@ type Options struct {
 	// Send lets the node's client carry out a request, on any node. It calls done once, from
 	// any goroutine. If Send is nil, transactions on several shards are refused.
 	Send func(q *flotillav1.Request, done func(*flotillav1.Response, error))
-	// Forward carries out a request that names no group, with the rights of a node; see client.Client.Forward. Unlike
+	// Forward carries out a request that names no group, with the rights of a node; see nodeapi.Forward. Unlike
 	// the other functions, it blocks. If it is nil, such requests are refused. A Manual server must have none.
 	Forward func(context.Context, *flotillav1.Request) *flotillav1.Response
 	// ShardArrived is called at the leader of a move's target group when that begins to serve the shard. It must not

@@ -20,7 +20,6 @@ import (
 func TestRoll(t *testing.T) {
 	newest := releases.Latest()
 	r := beginRoll(t, releasedBuild(t, newest), loadProgram(t, newest))
-	r.checkLaneOrder()
 	r.rollTo(currentBuild(t))
 	r.finish()
 	r.check()

@@ -8,6 +8,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/routing/nodeapi"
 )
 
 func TestRoundTripsOfOtherGoCalls(t *testing.T) { checkRoundTrips(t, otherCallTrips) }
@@ -36,13 +37,13 @@ var otherCallTrips = []tripRow{
 	}},
 	{"Client.WaitMap", 0, 0, func(l *tripLab) { l.ok(l.kv.WaitMap(l.ctx)) }},
 
-	{"Client.Forward", 1, 2, func(l *tripLab) {
-		if r := l.kv.Forward(l.ctx, l.putRequest()); r.Code != flotillav1.Code_OK {
+	{"nodeapi.Forward", 1, 2, func(l *tripLab) {
+		if r := nodeapi.Forward(l.ctx, l.kv, l.putRequest()); r.Code != flotillav1.Code_OK {
 			l.ok(errors.New(r.Message))
 		}
 	}},
 	{"Client.Submit", 1, 2, func(l *tripLab) { l.submit(l.kv.Submit) }},
-	{"Lane.Submit", 1, 2, func(l *tripLab) { l.submit(l.kv.NewLane().Submit) }},
+	{"Lane.Submit", 1, 2, func(l *tripLab) { l.submit(nodeapi.NewLane(l.kv).Submit) }},
 	{"Client.Routes", 0, 0, func(l *tripLab) { endAtFirst(l, l.kv.Routes(l.ctx)) }},
 
 	{"Txn.Commit, one group", 1, 2, func(l *tripLab) {

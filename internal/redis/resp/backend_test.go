@@ -15,6 +15,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/routing/nodeapi"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -91,7 +92,7 @@ type clientBackend struct {
 }
 
 func (b clientBackend) Info() Info    { return b.info() }
-func (b clientBackend) NewLane() Lane { return b.Client.NewLane() }
+func (b clientBackend) NewLane() Lane { return nodeapi.NewLane(b.Client) }
 
 // startClient starts a server whose backend is a real client of the model.
 func startClient(t testing.TB, m *model, answer func(*flotillav1.Request) *flotillav1.Response, adjust func(*Options)) *Server {

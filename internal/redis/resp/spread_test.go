@@ -8,7 +8,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -102,8 +101,6 @@ type orderingLane struct {
 }
 
 func (l *orderingLane) SetSerial() { l.serial = true }
-
-var _ serialLane = (*client.Lane)(nil)
 
 func TestCommandsAreOrderedOnlyOnce(t *testing.T) {
 	lane := new(orderingLane)

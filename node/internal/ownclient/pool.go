@@ -16,9 +16,11 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
+	"github.com/flotilla-kv/flotilla/internal/routing/nodeapi"
 	"github.com/flotilla-kv/flotilla/node/internal/clusterview"
 	"github.com/flotilla-kv/flotilla/node/internal/relay"
 	"github.com/flotilla-kv/flotilla/node/internal/shortcut"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 )
 
@@ -69,6 +71,8 @@ type Pool struct {
 	// first is the first client. It is atomic, because the replica groups' server may read
 	// it before it is set.
 	first atomic.Pointer[client.Client]
+	// self caches this node's ID. It is 0 until the ID is known.
+	self atomic.Uint64
 	// handedOut counts the calls of Next, which picks the clients in turn.
 	handedOut atomic.Uint64
 	// moment is the latest timestamp of the groups' hybrid logical clocks that any of the clients has seen.
@@ -84,18 +88,23 @@ func (p *Pool) Next() *client.Client {
 func (p *Pool) Open(o Options) error {
 	p.options = o
 	cores := cmp.Or(o.Cores, runtime.GOMAXPROCS(0)) / max(o.SharedBy, 1)
-	for range 1 + (cores-1)/CoresPerClient {
-		c, err := client.New(client.Options{
-			Dialer:   p.NewDialer(),
-			Maps:     o.Maps,
-			CallsMax: callsMax,
-			BytesMax: math.MaxInt, // The ports have already reserved the memory for their requests.
-			Logger:   o.Logger,
+	remote := remoteDialer{&p.options}
+	options := client.Options{
+		Dialer:   dialer{remote},
+		Maps:     o.Maps,
+		CallsMax: callsMax,
+		BytesMax: math.MaxInt, // The ports have already reserved the memory for their requests.
+		Logger:   o.Logger,
 
-			PreferZone:   o.Zone,
-			Clock:        o.Clock,
-			ClusterClock: o.ClusterClock,
-		})
+		PreferZone:   o.Zone,
+		Clock:        o.Clock,
+		ClusterClock: o.ClusterClock,
+	}
+	nodeapi.SetOptions(&options, nodeapi.Options{
+		Self: p.Self, OwnerGone: p.isOwnerGone, ShareMoment: p.ShareMoment, WatchOptions: remote.watchOptions,
+	})
+	for range 1 + (cores-1)/CoresPerClient {
+		c, err := client.New(options)
 		if err != nil {
 			return err
 		}
@@ -105,9 +114,24 @@ func (p *Pool) Open(o Options) error {
 	return nil
 }
 
-// NewDialer returns the dialer for a client of the pool.
-func (p *Pool) NewDialer() *Dialer {
-	return &Dialer{options: &p.options, moment: &p.moment, remote: remoteDialer{&p.options}}
+// Self returns the ID of this node, so that the clients may read from its replicas. It returns 0 while a part of the host
+// is stuck, because the replicas then get nothing from their leaders.
+func (p *Pool) Self() raft.NodeID {
+	if host := p.options.Host(); host != nil && host.Stuck() != "" {
+		return 0
+	}
+	if self := p.self.Load(); self != 0 {
+		return raft.NodeID(self)
+	}
+	id, _ := p.options.View.Identity()
+	p.self.Store(uint64(id.Node))
+	return id.Node
+}
+
+// isOwnerGone reports whether the connection of an outside client has closed. owner is the connection's admit.Tag.
+// The node's own client then drops the slow reads that it runs for that connection.
+func (p *Pool) isOwnerGone(owner uint64) bool {
+	return p.options.Admission.ByTag(admit.Tag(owner)).Gone()
 }
 
 // First returns the client that does all work apart from the commands of Redis connections, or nil before the pool is open.
@@ -115,12 +139,19 @@ func (p *Pool) First() *client.Client { return p.first.Load() }
 
 // NewShortcut returns the way on which reads reach the node's own replicas without a client.
 func (p *Pool) NewShortcut() *shortcut.Replicas {
-	d := p.NewDialer()
-	return shortcut.New(shortcut.Node{ID: d.Self, Map: p.options.Maps.Current, Submit: p.options.Submit, ShareMoment: d.ShareMoment})
+	return shortcut.New(shortcut.Node{ID: p.Self, Map: p.options.Maps.Current, Submit: p.options.Submit, ShareMoment: p.ShareMoment})
 }
 
-// ShareMoment raises the moment that the clients send with their requests, and returns the result.
-func (p *Pool) ShareMoment(moment int64) int64 { return shareMoment(&p.moment, moment) }
+// ShareMoment raises the timestamp that the clients send with their requests, and returns the result. The clients share it
+// for the sake of backups: a backup that has a write of an application must also have that application's earlier writes,
+// even if they came over different connections to this node.
+func (p *Pool) ShareMoment(moment int64) int64 {
+	for {
+		if latest := p.moment.Load(); latest >= moment || p.moment.CompareAndSwap(latest, moment) {
+			return max(latest, moment)
+		}
+	}
+}
 
 // Send sends a request from one replica group to another, through the node's client.
 func (p *Pool) Send(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
@@ -131,12 +162,12 @@ func (p *Pool) Send(q *flotillav1.Request, done func(*flotillav1.Response, error
 	done(nil, errStarting)
 }
 
-// Forward carries out the request of a gRPC client that names no group; see client.Client.Forward.
+// Forward carries out the request of a gRPC client that names no group; see nodeapi.Forward.
 func (p *Pool) Forward(ctx context.Context, q *flotillav1.Request) *flotillav1.Response {
 	if p.first.Load() == nil {
 		return &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE, Message: errStarting.Error()}
 	}
-	r := p.Next().Forward(ctx, q)
+	r := nodeapi.Forward(ctx, p.Next(), q)
 	r.Moment = max(r.Moment, p.moment.Load()) // A page of several shards has no moment of its own.
 	return r
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
@@ -77,9 +78,10 @@ func (c routedConn) Send(requests []*flotillav1.Request) error {
 	return c.Conn.Send(requests)
 }
 
-// DialWatches implements client.WatchDialer.
-func (d remoteDialer) DialWatches(to client.Target) (client.WatchConn, error) {
-	return d.dialerOver(d.options.Relay.NewWatchRoute()).DialWatches(to)
+// watchOptions implements nodeapi.Options.WatchOptions. Watches use gRPC even to this node.
+func (d remoteDialer) watchOptions() (credentials.TransportCredentials, []grpc.DialOption) {
+	dialer := d.dialerOver(d.options.Relay.NewWatchRoute())
+	return dialer.Credentials, dialer.Options
 }
 
 func (d remoteDialer) dialerOver(route *relay.Route) *client.GRPCDialer {

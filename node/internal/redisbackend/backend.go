@@ -8,6 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/follow"
 	"github.com/flotilla-kv/flotilla/internal/redis/resp"
+	"github.com/flotilla-kv/flotilla/internal/routing/nodeapi"
 	"github.com/flotilla-kv/flotilla/node/internal/ownclient"
 	"github.com/flotilla-kv/flotilla/node/internal/shortcut"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -43,7 +44,7 @@ func New(o Options) *Backend { return &Backend{options: o, replicas: o.Clients.N
 // NewLane returns the lane for a Redis connection: the handle through which the connection sends its requests. It
 // implements resp.Backend.
 func (b *Backend) NewLane() resp.Lane {
-	return b.replicas.NewLane(b.options.Clients.Next().NewLane().SkipVersions())
+	return b.replicas.NewLane(nodeapi.NewLane(b.options.Clients.Next()))
 }
 
 // Map returns the shard map with which the node routes requests.
@@ -89,7 +90,7 @@ func (b *Backend) FollowNames(ctx context.Context, notify func(resp.Change)) err
 	})
 }
 
-// StoreSetting changes a setting of the cluster. It is the optional method of resp.Names.
+// StoreSetting changes a setting of the cluster. It implements resp.Names.
 func (b *Backend) StoreSetting(ctx context.Context, name, value string) error {
 	_, err := b.options.Settings.SetSetting(ctx, &flotillav1.SetSettingRequest{Name: name, Value: value})
 	return err

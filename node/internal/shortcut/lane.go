@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol/localread"
 )
 
-// RoutedLane is a connection's lane of the node's client; see client.Lane.
+// RoutedLane is a connection's lane of the node's client; see nodeapi.Lane.
 type RoutedLane interface {
 	Submit(request *flotillav1.Request, done func(*flotillav1.Response, error))
 	SetSerial()
@@ -34,7 +34,7 @@ type Lane struct {
 // NewLane returns a lane that passes on to the routed lane whatever the node's replicas do not answer.
 func (r *Replicas) NewLane(routed RoutedLane) *Lane { return &Lane{replicas: r, routed: routed} }
 
-// SetSerial is like client.Lane.SetSerial.
+// SetSerial is like nodeapi.Lane.SetSerial.
 func (l *Lane) SetSerial() {
 	l.isSerial = true
 	l.routed.SetSerial()
@@ -43,7 +43,7 @@ func (l *Lane) SetSerial() {
 // TakesFrames tells the Redis port that the lane accepts requests with Request.Frame.
 func (l *Lane) TakesFrames() {}
 
-// Submit is like client.Lane.Submit.
+// Submit is like nodeapi.Lane.Submit.
 func (l *Lane) Submit(request *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	replica, shard, commands := l.replicas.find(request.Frame)
 	if replica != nil && commands > 1 {
@@ -126,7 +126,7 @@ func (r *read) handleResponse(response *flotillav1.Response) {
 }
 
 // settledShards has a bit for each shard in which a lane's writes with unknown outcomes can no longer take effect. The
-// router makes sure of that before it runs a later frame; see client.Lane.SetSerial.
+// router makes sure of that before it runs a later frame; see nodeapi.Lane.SetSerial.
 type settledShards struct {
 	mu   sync.Mutex
 	bits big.Int

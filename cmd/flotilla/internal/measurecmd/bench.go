@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/bench"
+	"github.com/flotilla-kv/flotilla/internal/routing/nodeapi"
 )
 
 // benchOptions holds the flags of flotilla bench.
@@ -192,7 +193,7 @@ const deleteNoticeMin = 50_000
 type withoutVersions struct{ *client.Client }
 
 func (s withoutVersions) Submit(request *flotillav1.Request, done func(*flotillav1.Response, error)) {
-	s.NewLane().SkipVersions().Submit(request, done)
+	nodeapi.NewLane(s.Client).Submit(request, done)
 }
 
 // showProgress prints a line each second; on a terminal it replaces the previous one.
