@@ -108,7 +108,7 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 // controllerHome is the node as its controller sees it.
 type controllerHome struct{ *Node }
 
-// Readiness stands in for shardctrler.Options.Ready, and also gives the kind of each wait.
+// Readiness implements shardctrler.Home.
 func (n controllerHome) Readiness() (ready bool, waitingFor []*flotillav1.Wait) {
 	waiting := n.readiness.Waits()
 	if host := n.host.Load(); host != nil && host.SlowDisk() {

@@ -19,10 +19,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
+// Registration is what a node tells the config group about itself.
+type Registration = topology.Registration
+
 // Options configure a Controller. A field is required unless its comment says otherwise.
 type Options struct {
 	// Registration describes this node. Its RandomID must already be durable.
-	Registration topology.Registration
+	Registration Registration
 	// The fields Before and Floor are set if the config group was recovered on this node. A recovery gives the
 	// cluster a new ID, and Before lists the IDs that it had earlier. Floor is higher than every replica ID of the
 	// config group at that time.
@@ -51,13 +54,7 @@ type Options struct {
 	// The function Heard reports whether a node responds to the pings of this or any other node. The controller waits
 	// longer for the report of such a node. It may be nil.
 	Heard func(raft.NodeID) bool
-	// Ready reports whether the node serves everything it should, and otherwise what it
-	// waits for. It is called for each node report, unless Home is a readinessReporter.
-	Ready func() (ready bool, waitingFor []string)
-	// Warnings lists problems that will do harm unless they are solved. It is called for each node report. It may
-	// be nil.
-	Warnings func() []string
-	// Concerns is like Warnings, but also gives the kind and severity of each item. It may be nil.
+	// Concerns lists problems that will do harm unless they are solved. It is called for each node report. It may be nil.
 	Concerns func() []*flotillav1.Concern
 	// Vitals measures the node's use of CPU and memory, and similar figures. It is called for each node report. It may
 	// be nil.
@@ -107,11 +104,14 @@ type Options struct {
 	Levels *protocol.Levels
 }
 
-// A call that fails with one of these errors had no effect. The errors of the config group are in names.go.
+// A call that fails with one of these errors had no effect.
 var (
-	ErrHeardOfCluster = errors.New("there is already a cluster, so none was created")
-	ErrNoReplica      = errors.New("this node has no replica of the config group")
-	ErrStopped        = errors.New("the controller has stopped")
+	// ErrNodeRemoved refuses a node that an operator has removed from the cluster.
+	ErrNodeRemoved = topology.ErrNodeRemoved
+
+	errHeardOfCluster = errors.New("there is already a cluster, so none was created")
+	errNoReplica      = errors.New("this node has no replica of the config group")
+	errStopped        = errors.New("the controller has stopped")
 )
 
 // Controller runs on every node. It serves the Cluster service, keeps the node's copy of the shard map, and

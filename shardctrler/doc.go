@@ -4,7 +4,9 @@
 // the shard map, and, on the leader of the config group, the reconciler.
 //
 // The state and the log's encoding are in package shardctrler/internal/topology, and the decision logic is in
-// shardctrler/internal/planner. Neither does I/O. [State], [Command] and the other names in names.go come from there.
+// shardctrler/internal/planner. Neither does I/O. Tests outside this folder reach them through package ctrltest.
+//
+// This package is a part of the server. It is not for users, and its API may change in any release.
 //
 // # Terms
 //
@@ -62,7 +64,7 @@
 //
 //   - A second Init, and an Init on a node that belongs to a cluster or finds one. If
 //     several nodes run Init at the same time, one creates the cluster: see founding.go.
-//   - A node whose name belongs to another data directory ([NameTakenError]). From feature level 8 on, it takes the name
+//   - A node whose name belongs to another data directory. From feature level 8 on, it takes the name
 //     when that node has been down for replace-after: see succession.go.
 //   - A data directory of another cluster, and a new node that expects another name than the cluster has.
 //   - A node whose release does not support the feature level of the cluster (package
@@ -73,7 +75,7 @@
 //	ctrl := shardctrler.New(shardctrler.Options{
 //		Registration: ...,        // RandomID must be durable in the log store by now
 //		Home: node, Shards: kv, Peers: gossip, Dial: conns.Get,
-//		Alive: transport.Alive, Ready: node.Ready,
+//		Alive: transport.Alive,
 //		LastMap: identity.LastNodes, SaveMap: node.saveLastNodes,
 //	})
 //	grpcServer := grpc.NewServer(ctrl.ServerOptions()...)

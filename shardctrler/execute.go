@@ -59,7 +59,7 @@ func CarryOut(groups Groups, shards Shards, r *flotillav1.ExecuteRequest, done f
 		done(carryOutRecover(groups, st, recovery.Recover), nil)
 		return
 	case !st.IsLeader:
-		err := &NotLeaderError{Group: st.Group, Leader: st.Leader.Node}
+		err := &notLeaderError{Group: st.Group, Leader: st.Leader.Node}
 		done(&flotillav1.ExecuteResponse{Message: err.Error(), LeaderNode: uint64(st.Leader.Node)}, nil)
 		return
 	}

@@ -88,8 +88,22 @@ type fakeImport struct {
 	endPhase string
 }
 
+// nothingToReport has the methods of Home, Host and Shards that no fake needs to vary.
+type nothingToReport struct{}
+
+func (nothingToReport) Readiness() (bool, []*flotillav1.Wait)            { return true, nil }
+func (nothingToReport) Links() *flotillav1.Links                         { return nil }
+func (nothingToReport) SetCampaignsLast(bool)                            {}
+func (nothingToReport) Clock() int64                                     { return time.Now().UnixMilli() }
+func (nothingToReport) Snapshots() []*flotillav1.SnapshotProgress        { return nil }
+func (nothingToReport) Closure(raft.GroupID) *flotillav1.Closure         { return nil }
+func (nothingToReport) BackedUp(raft.GroupID) int64                      { return 0 }
+func (nothingToReport) CountKeys([]raft.GroupID) []*flotillav1.GroupKeys { return nil }
+func (nothingToReport) FollowerLoads(bool) []*flotillav1.GroupLoad       { return nil }
+
 // fakeNode is one process with its data directory.
 type fakeNode struct {
+	nothingToReport
 	cluster *fakeCluster
 	addr    string
 	reg     topology.Registration
@@ -170,7 +184,7 @@ func (n *fakeNode) start() {
 	}
 	levels := protocol.NewLevels(n.highestLevel, n.prepared, n.prepare)
 	ctrl := New(Options{Levels: levels, Registration: n.reg, Home: n, Shards: n, Peers: n, Meet: f.meet, Dial: n.dial, Alive: f.isAlive,
-		Ready: func() (bool, []string) { return true, nil }, LastMap: n.lastMap, Logger: logger,
+		LastMap: n.lastMap, Logger: logger,
 		Disk:    func() (free, total uint64) { return f.diskFree, f.diskTotal },
 		SaveMap: func(b []byte) error { f.mu.Lock(); defer f.mu.Unlock(); n.lastMap = b; return nil }})
 	listener := bufconn.Listen(1 << 20)
@@ -447,7 +461,7 @@ func (n *fakeNode) Propose(_ context.Context, command []byte) (any, error) {
 	if !n.alive || n.killed || g.leader != n.identity.Node {
 		leader := g.leader
 		f.mu.Unlock()
-		return nil, &NotLeaderError{Group: raft.ConfigGroup, Leader: leader}
+		return nil, &notLeaderError{Group: raft.ConfigGroup, Leader: leader}
 	}
 	number := f.proposals
 	f.proposals++
@@ -516,7 +530,7 @@ func (n *fakeNode) Barrier(ctx context.Context) error {
 	defer n.cluster.mu.Unlock()
 	g := n.cluster.groups[raft.ConfigGroup]
 	if !n.alive || g.leader == 0 || !n.isMember(g) {
-		return &NotLeaderError{Group: raft.ConfigGroup}
+		return &notLeaderError{Group: raft.ConfigGroup}
 	}
 	lags := n.isLagging
 	n.isLagging = false

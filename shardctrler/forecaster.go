@@ -59,7 +59,7 @@ func (f *forecaster) foresee(ctx context.Context, r forecastRequest) {
 	defer cancel()
 	began := time.Now()
 	// After a failure, only the copies in the queue are shown.
-	foresight, _ := Foresee(ctx, r.state, r.observed, planner.WhatIf{})
+	foresight, _ := planner.Foresee(ctx.Err, r.state, r.observed, planner.WhatIf{})
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.last = planner.Foresight{Shards: foresight.Shards, Replicas: foresight.Replicas}

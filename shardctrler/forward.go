@@ -109,7 +109,7 @@ func forwardTo[A any](ctx context.Context, c *Controller, local func(context.Con
 	var none A
 	pauses := backoff.Backoff{First: forwardBackoffMin, Max: forwardBackoffMax, Factor: 1.5}
 	for tries, timeout := 0, forwardTimeout; ; tries, timeout = tries+1, 2*timeout {
-		viewChanged := c.News()
+		viewChanged := c.viewChanged()
 		v, err := forwardOnce(ctx, c, timeout, local, remote)
 		if err == nil || isFinal(err) || hopsOf(ctx) > 0 {
 			return v, c.toStatus(err)
@@ -191,8 +191,8 @@ func (c *Controller) propose(ctx context.Context, command topology.Command) (any
 		return nil, ctx.Err()
 	}
 	answer, err := leadership.host.Propose(ctx, topology.EncodeCommand(withCaller(ctx, leadership.machine.State(), command)))
-	var notLeader *NotLeaderError
-	if errors.As(err, &notLeader) || errors.Is(err, ErrNoReplica) {
+	var notLeader *notLeaderError
+	if errors.As(err, &notLeader) || errors.Is(err, errNoReplica) {
 		return nil, errElsewhere
 	}
 	if err != nil {

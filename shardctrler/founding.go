@@ -170,7 +170,7 @@ func (c *Controller) awaitAgreement(ctx context.Context) (level uint32, silentAd
 		discovered, silentAddrs = c.options.Meet(ctx)
 	}
 	if obstacle, _ := c.options.Joining(); obstacle != "" {
-		return 0, nil, fmt.Errorf("%w: %s", ErrHeardOfCluster, obstacle)
+		return 0, nil, fmt.Errorf("%w: %s", errHeardOfCluster, obstacle)
 	}
 	began := time.Now()
 	rounds := 0
@@ -182,7 +182,7 @@ func (c *Controller) awaitAgreement(ctx context.Context) (level uint32, silentAd
 		for _, v := range answers {
 			switch {
 			case v.clusterID != "":
-				return 0, nil, fmt.Errorf("%w: the node at %s belongs to cluster %s", ErrHeardOfCluster, v.addr, v.clusterID)
+				return 0, nil, fmt.Errorf("%w: the node at %s belongs to cluster %s", errHeardOfCluster, v.addr, v.clusterID)
 			case v.hasObjection:
 				objectors = append(objectors, v.addr)
 			case v.err != nil:

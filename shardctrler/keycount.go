@@ -10,20 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// KeyCounter may be implemented by the value in Options.Shards.
-type KeyCounter interface {
-	// CountKeys returns the numbers of keys in groups that this node leads. They may be estimates.
-	CountKeys(groups []raft.GroupID) []*flotillav1.GroupKeys
-}
-
-// CountKeys returns the approximate number of keys in each database, or nil if no leader has responded. Small
-// counts are exact. It waits for at most 500 ms.
-func (c *Controller) CountKeys(ctx context.Context) []int64 {
-	keys, _ := c.CountKeyspace(ctx)
-	return keys
-}
-
-// CountKeyspace is like CountKeys, and also returns how many of the keys have an expiry time.
+// CountKeyspace returns the approximate number of keys in each database, and how many of them have an expiry time. Both
+// are nil if no leader has responded. Small counts are exact. It waits for at most 500 ms.
 func (c *Controller) CountKeyspace(ctx context.Context) (keys, expiring []int64) {
 	m := c.maps.Current()
 	if m == nil {
@@ -40,14 +28,14 @@ func (c *Controller) CountKeyspace(ctx context.Context) (keys, expiring []int64)
 }
 
 // reportKeys counts the keys in the groups that this node leads.
-func reportKeys(node raft.NodeID, groups Groups, counter KeyCounter) *flotillav1.NodeReport {
+func reportKeys(node raft.NodeID, groups Groups, shards ShardReporter) *flotillav1.NodeReport {
 	var led []raft.GroupID
 	for _, st := range groups.Statuses() {
 		if st.IsLeader && st.Group != raft.ConfigGroup {
 			led = append(led, st.Group)
 		}
 	}
-	return &flotillav1.NodeReport{NodeId: uint64(node), Keys: &flotillav1.KeyCounts{Groups: counter.CountKeys(led)}}
+	return &flotillav1.NodeReport{NodeId: uint64(node), Keys: &flotillav1.KeyCounts{Groups: shards.CountKeys(led)}}
 }
 
 // sumKeys adds up the keys in the reports. A shard that no report covers is assumed to have the average number of

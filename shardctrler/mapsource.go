@@ -78,9 +78,9 @@ type nodeView interface {
 	peerAddrs() []string
 	self() raft.NodeID
 	dial(addr string) (grpc.ClientConnInterface, error)
-	// News returns a channel that is closed when the result of the method local, the result of the method peerAddrs, or
+	// viewChanged returns a channel that is closed when the result of the method local, the result of the method peerAddrs, or
 	// the config group's leader may have changed.
-	News() <-chan struct{}
+	viewChanged() <-chan struct{}
 }
 
 func newMapSource(v nodeView, logger *slog.Logger) *MapSource {
@@ -204,7 +204,7 @@ type watcher struct {
 // streams maps from one other node until that stream ends. It then waits until the next round is due.
 func (w *watcher) follow(ctx context.Context) {
 	s := w.source
-	viewChanged, trust := s.view.News(), s.currentTrust()
+	viewChanged, trust := s.view.viewChanged(), s.currentTrust()
 	machine, fresh := s.view.local()
 	var changed <-chan struct{}
 	if machine != nil {
@@ -353,7 +353,7 @@ func (w *watcher) guard(ctx context.Context, cancel context.CancelFunc, trustAtS
 		defer cancel()
 		lastMap, lastMapAt := s.Current(), time.Now()
 		for ctx.Err() == nil {
-			viewChanged := s.view.News()
+			viewChanged := s.view.viewChanged()
 			if _, fresh := s.view.local(); fresh || s.currentTrust().distrustCount != trustAtStart.distrustCount {
 				return
 			}

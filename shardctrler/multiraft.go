@@ -80,14 +80,17 @@ func (m multiraftHost) Barrier(ctx context.Context) error {
 	}
 }
 
+// Clock implements ConfigLog.
+func (m multiraftHost) Clock() int64 { return m.host.GroupClock(raft.ConfigGroup) }
+
 // fromMultiraft translates the errors that guarantee that a proposal had no effect.
 func fromMultiraft(err error) error {
 	var notLeader *multiraft.NotLeaderError
 	switch {
 	case errors.As(err, &notLeader):
-		return &NotLeaderError{Group: notLeader.Group, Leader: notLeader.Leader.Node}
+		return &notLeaderError{Group: notLeader.Group, Leader: notLeader.Leader.Node}
 	case errors.Is(err, multiraft.ErrNoGroup):
-		return ErrNoReplica
+		return errNoReplica
 	}
 	return err
 }
@@ -114,7 +117,7 @@ func (m multiraftHost) Statuses() []GroupStatus {
 	return statuses
 }
 
-// Changes implements GroupChanges.
+// Changes implements Host.
 func (m multiraftHost) Changes(all bool) (Changes, bool) {
 	changes, ok := m.host.Changes(all)
 	c := Changes{Others: changes.Others, Replicas: changes.Running}
@@ -184,8 +187,8 @@ func statusFromMultiraft(s multiraft.GroupStatus) GroupStatus {
 	return st
 }
 
-// snapshots reports the progress of snapshots.
-func (m multiraftHost) snapshots() (all []*flotillav1.SnapshotProgress) {
+// Snapshots implements Host.
+func (m multiraftHost) Snapshots() (all []*flotillav1.SnapshotProgress) {
 	for _, s := range m.host.Snapshots() {
 		all = append(all, &flotillav1.SnapshotProgress{
 			Group: uint64(s.For.Group), ReplicaId: uint64(s.For.Replica), ReceivedBytes: s.Received, WrittenBytes: s.Written,

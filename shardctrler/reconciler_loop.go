@@ -44,7 +44,7 @@ const (
 // reconcile runs a new reconciler in each term in which this node leads the config group.
 func (c *Controller) reconcile(ctx context.Context) {
 	for ctx.Err() == nil {
-		viewChanged := c.News()
+		viewChanged := c.viewChanged()
 		lead, leads := c.currentLeadership()
 		if !leads || c.stopping.Load() {
 			c.setWaits(nil, planner.Notes{}, nil)
@@ -101,14 +101,14 @@ func (l *reconcilerLoop) run(ctx context.Context) {
 	defer l.calls.Wait()
 	defer cancel()
 	if err := l.catchUp(ctx); err != nil {
-		sleep(ctx, sendBackoffQuick, l.c.News())
+		sleep(ctx, sendBackoffQuick, l.c.viewChanged())
 		return
 	}
 	l.c.logger.Info("leading the config group", "term", l.term)
 	l.reconciler.stalls.resume(time.Now(), l.c.idleGoals.Load())
 	l.calls.Go(func() { l.forecasts.run(ctx) })
 	for ctx.Err() == nil {
-		changed, viewChanged, answered := l.machine.Changed(), l.c.News(), l.responded.Wait()
+		changed, viewChanged, answered := l.machine.Changed(), l.c.viewChanged(), l.responded.Wait()
 		configStatus, hasReplica := l.host.Status(raft.ConfigGroup)
 		if lead, leads := l.c.currentLeadership(); !leads || lead != l.configLeadership || !hasReplica || l.c.stopping.Load() {
 			return
@@ -369,7 +369,7 @@ func (c *Controller) executeAt(ctx context.Context, node raft.NodeID, request *f
 	if node == c.self() {
 		return c.Execute(ctx, request)
 	}
-	lastErr := error(&NotLeaderError{Group: raft.GroupID(request.Group)})
+	lastErr := error(&notLeaderError{Group: raft.GroupID(request.Group)})
 	for _, conn := range c.Conns(node) {
 		answer, err := flotillav1.NewClusterClient(conn).Execute(ctx, request)
 		if err == nil {

@@ -11,25 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// This file takes the round trips of the nodes to the planner, and its verdicts back to the nodes.
-
-// linkReporter is a Home that measures its links.
-type linkReporter interface {
-	Links() *flotillav1.Links
-	SetCampaignsLast(bool)
-}
-
-// exchangeLinks gives the node the verdict in a request, if there is one, and returns the figures for its report.
-func exchangeLinks(home Home, r *flotillav1.GetNodeReportRequest) *flotillav1.Links {
-	node, ok := home.(linkReporter)
-	if !ok {
-		return nil
-	}
-	if r.CampaignsLast != nil {
-		node.SetCampaignsLast(*r.CampaignsLast)
-	}
-	return node.Links()
-}
+// This file takes the round trips of the nodes to the planner, and its verdicts to the log.
 
 func observedLinks(reports []*flotillav1.NodeReport) *planner.Links {
 	micros := func(us uint32) time.Duration { return time.Duration(us) * time.Microsecond }

@@ -220,6 +220,15 @@ func compareLogs(a, b *flotillav1.LocalReplica) int {
 		cmp.Compare(a.GetLastIndex(), b.GetLastIndex()))
 }
 
+// State is the replicated state of the config group. The recovery of that group reads it from a stopped node.
+type State = topology.State
+
+// After a recovery, replica IDs and epochs skip this far past the last known ones, so that none is used twice.
+const (
+	LostReplicas  = topology.LostReplicas
+	RecoverEpochs = topology.RecoverEpochs
+)
+
 // RebuildState derives a state of the config group from a shard map, and writes it to b as the state at the given log
 // index. It is used to recover a config group that has no readable replica.
 func RebuildState(b *statestore.Batch, m *shardmap.Map, index raft.Index) error {

@@ -141,7 +141,7 @@ func (c *Controller) register(ctx context.Context) {
 	// askingSince is when the node began to ask a cluster that has not answered since.
 	askingSince := loggedAt
 	for ctx.Err() == nil {
-		viewChanged := c.News()
+		viewChanged := c.viewChanged()
 		addrs := c.registerAddrs()
 		addr := r.nextAddr(addrs)
 		err := c.registerOnce(ctx, addr)

@@ -10,7 +10,7 @@ import (
 
 // Report describes a node and the groups that it leads. The caller adds the node's readiness and disk space, and
 // the number of its cores if it has more than one.
-func Report(node raft.NodeID, groups Groups, shards Shards, r *flotillav1.GetNodeReportRequest) *flotillav1.NodeReport {
+func Report(node raft.NodeID, groups Groups, shards ShardReporter, r *flotillav1.GetNodeReportRequest) *flotillav1.NodeReport {
 	report := &flotillav1.NodeReport{NodeId: uint64(node), Cores: 1}
 	for _, st := range groups.Statuses() {
 		report.Replicas++
@@ -23,8 +23,8 @@ func Report(node raft.NodeID, groups Groups, shards Shards, r *flotillav1.GetNod
 		report.Led = append(report.Led, uint64(st.Group))
 		report.Groups = append(report.Groups, describeGroup(shards, st))
 		report.Moves = append(report.Moves, shards.MoveReports(st.Group)...)
-		if s, ok := shards.(TxnWaits); ok && st.Group != raft.ConfigGroup {
-			report.TxnWaits = append(report.TxnWaits, s.TxnWaits(st.Group)...)
+		if st.Group != raft.ConfigGroup {
+			report.TxnWaits = append(report.TxnWaits, shards.TxnWaits(st.Group)...)
 		}
 		if load := shards.Load(st.Group, st.Term, r.HotKeys); load != nil {
 			report.Loads = append(report.Loads, load)
@@ -37,27 +37,16 @@ func Report(node raft.NodeID, groups Groups, shards Shards, r *flotillav1.GetNod
 }
 
 // describeGroup returns the status of a group that this node leads.
-func describeGroup(shards Shards, st GroupStatus) *flotillav1.GroupStatus {
-	status := groupReport(st, st.Group == raft.ConfigGroup || shards.Born(st.Group))
-	status.Level = groupLevel(shards, st.Group)
-	if s, ok := shards.(BackupTimes); ok && st.Group != raft.ConfigGroup {
-		status.BackedUp = s.BackedUp(st.Group)
+func describeGroup(shards ShardReporter, st GroupStatus) *flotillav1.GroupStatus {
+	if st.Group == raft.ConfigGroup {
+		return groupReport(st, true /* born */)
 	}
-	if s, ok := shards.(closureReporter); ok && st.Group != raft.ConfigGroup {
-		status.Closure = s.Closure(st.Group)
-	}
-	if s, ok := shards.(GroupSizes); ok && st.Group != raft.ConfigGroup {
-		status.Size = s.Size(st.Group)
-	}
+	status := groupReport(st, shards.Born(st.Group))
+	status.Level = shards.GroupLevel(st.Group)
+	status.BackedUp = shards.BackedUp(st.Group)
+	status.Closure = shards.Closure(st.Group)
+	status.Size = shards.Size(st.Group)
 	return status
-}
-
-// groupLevel returns the feature level of a group's log, or 0 if it is unknown.
-func groupLevel(shards Shards, group raft.GroupID) uint32 {
-	if s, ok := shards.(GroupLevels); ok && group != raft.ConfigGroup {
-		return s.GroupLevel(group)
-	}
-	return 0
 }
 
 // groupReport converts the status of a group that this node leads to its wire form.

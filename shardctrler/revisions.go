@@ -93,7 +93,7 @@ func (c *Controller) reportSince(host Host, r *flotillav1.GetNodeReportRequest) 
 	}
 	if !v.ready || now.After(v.nextReadyCheck) {
 		began := time.Now()
-		v.ready, v.waitingFor = readiness(&c.options)
+		v.ready, v.waitingFor = c.options.Home.Readiness()
 		v.nextReadyCheck = now.Add(min(max(refreshEvery, readyPauseFactor*time.Since(began)), readyPauseMax))
 	}
 	report := &flotillav1.NodeReport{Replicas: uint64(v.replicas), Revision: v.latest, Moves: v.moves, TxnWaits: v.waits, Ready: v.ready, Waits: v.waitingFor}
@@ -121,7 +121,7 @@ func (v *revisionTracker) addGroups(report *flotillav1.NodeReport, afterRevision
 }
 
 // loads returns the loads of the groups that have any.
-func (v *revisionTracker) loads(shards Shards) (loads []*flotillav1.GroupLoad) {
+func (v *revisionTracker) loads(shards ShardReporter) (loads []*flotillav1.GroupLoad) {
 	groups := v.busy
 	if now := time.Now(); now.Sub(v.fullScanAt) >= fullScanEvery {
 		groups, v.fullScanAt = v.groups, now
@@ -204,13 +204,9 @@ func (v *revisionTracker) recordLedGroup(c *Controller, st *GroupStatus) {
 }
 
 // updateSizes refreshes the sizes of the busy groups. An estimate reflects a write only after a few seconds.
-func (v *revisionTracker) updateSizes(shards Shards) {
-	sizes, ok := shards.(GroupSizes)
-	if !ok {
-		return
-	}
+func (v *revisionTracker) updateSizes(shards ShardReporter) {
 	for id, g := range v.busy {
-		if size := sizes.Size(id); size != g.status.Size {
+		if size := shards.Size(id); size != g.status.Size {
 			status := proto.CloneOf(g.status)
 			status.Size = size
 			v.setStatus(id, g.term, status)
@@ -220,9 +216,8 @@ func (v *revisionTracker) updateSizes(shards Shards) {
 
 // collectWaits collects the moves and the waiting transactions of the busy groups. It also removes the groups that are
 // no longer busy from that set.
-func (v *revisionTracker) collectWaits(shards Shards) {
+func (v *revisionTracker) collectWaits(shards ShardReporter) {
 	v.moves, v.waits = nil, nil
-	txns, _ := shards.(TxnWaits)
 	for id, g := range v.busy {
 		if g.status == nil {
 			delete(v.busy, id)
@@ -230,11 +225,8 @@ func (v *revisionTracker) collectWaits(shards Shards) {
 		}
 		moves := shards.MoveReports(id)
 		v.moves = append(v.moves, moves...)
-		var waits []*flotillav1.TxnWait
-		if txns != nil {
-			waits = txns.TxnWaits(id)
-			v.waits = append(v.waits, waits...)
-		}
+		waits := shards.TxnWaits(id)
+		v.waits = append(v.waits, waits...)
 		// A size estimate can take longer than busyFor, and a warning must not outlast its cause.
 		hasWarning := g.status.Size.GetNearlyFullEtcds() > 0
 		if len(moves)+len(waits) == 0 && !g.hasLoad && !hasWarning && v.refreshedAt.Sub(g.activeAt) >= busyFor {
@@ -280,19 +272,16 @@ func sameReplicaStatus(a, b *flotillav1.ReplicaStatus) bool {
 // every responding group that the node leads. If a group did not respond, complete is false, and the next call
 // must ask for everything.
 func changesOf(host Host, wantAll bool) (c Changes, listsAll, complete bool) {
-	groups, tracksChanges := host.(GroupChanges)
-	if tracksChanges {
-		if !wantAll {
-			if c, ok := groups.Changes(false /* all */); ok {
-				return c, false, true
-			}
+	if !wantAll {
+		if c, ok := host.Changes(false /* all */); ok {
+			return c, false, true
 		}
-		if c, ok := groups.Changes(true /* all */); ok {
-			return c, true, true
-		}
+	}
+	if c, ok := host.Changes(true /* all */); ok {
+		return c, true, true
 	}
 	statuses := host.Statuses()
 	c.Replicas = len(statuses)
 	c.Led = slices.DeleteFunc(statuses, func(st GroupStatus) bool { return !st.IsLeader })
-	return c, true, !tracksChanges
+	return c, true, false
 }

@@ -5,14 +5,15 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
 // quietNode leads 1000 groups that are idle unless a test changes them.
 type quietNode struct {
-	Host
-	Shards
+	// The embedded node is zero. It only supplies the methods that these tests do not need.
+	fakeNode
 	// active lists the groups that were active since the last call of Changes.
 	active  []raft.GroupID
 	hasLoad map[raft.GroupID]bool
@@ -53,6 +54,10 @@ func (n *quietNode) Changes(all bool) (c Changes, ok bool) {
 
 func (n *quietNode) Born(raft.GroupID) bool { return true }
 
+func (n *quietNode) GroupLevel(raft.GroupID) uint32 { return protocol.Highest }
+
+func (n *quietNode) TxnWaits(raft.GroupID) []*flotillav1.TxnWait { return nil }
+
 func (n *quietNode) MoveReports(raft.GroupID) []*flotillav1.MoveReport {
 	n.calls++
 	return nil
@@ -71,7 +76,7 @@ func (n *quietNode) Load(id raft.GroupID, _ raft.Term, _ bool) *flotillav1.Group
 func TestQuietGroupsCostNothing(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := &quietNode{hasLoad: make(map[raft.GroupID]bool)}
-		c := New(Options{Shards: n, Ready: func() (bool, []string) { return true, nil }})
+		c := New(Options{Home: n, Shards: n})
 		c.Attach(Identity{ClusterID: "c", Node: 1}, n)
 		revision := uint64(0)
 		nextReport := func() *flotillav1.NodeReport {
@@ -136,7 +141,7 @@ func TestQuietGroupsCostNothing(t *testing.T) {
 func TestAStuckWorkerForgetsNothing(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := new(quietNode)
-		c := New(Options{Shards: n, Ready: func() (bool, []string) { return true, nil }})
+		c := New(Options{Home: n, Shards: n})
 		c.Attach(Identity{ClusterID: "c", Node: 1}, n)
 		var observer nodeGroups
 		for _, stuck := range []bool{false, true, false} {
@@ -158,7 +163,7 @@ func TestAStuckWorkerForgetsNothing(t *testing.T) {
 func TestAWarningOfAnIdleGroupEnds(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := &quietNode{sizes: make(map[raft.GroupID]*flotillav1.GroupSize)}
-		c := New(Options{Shards: n, Ready: func() (bool, []string) { return true, nil }})
+		c := New(Options{Home: n, Shards: n})
 		c.Attach(Identity{ClusterID: "c", Node: 1}, n)
 		var observer nodeGroups
 		for _, want := range []uint64{1, 1, 0} {

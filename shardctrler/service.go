@@ -128,7 +128,7 @@ func (c *Controller) foundCluster(ctx context.Context, clusterID string, levelMi
 	}
 	if c.registration.isNameTaken() {
 		// The cluster may be out of reach now, but it exists.
-		return Identity{}, nil, fmt.Errorf("%w: this node waits for its name in that cluster. If that is gone for good, restart the node", ErrHeardOfCluster)
+		return Identity{}, nil, fmt.Errorf("%w: this node waits for its name in that cluster. If that is gone for good, restart the node", errHeardOfCluster)
 	}
 	defer c.candidacy.update((*candidacy).withdraw)
 	level := uint32(0)
@@ -331,7 +331,7 @@ func (c *Controller) WatchMap(r *flotillav1.WatchMapRequest, stream grpc.ServerS
 			}
 		}
 		if r.Origin {
-			viewChanged = c.News()
+			viewChanged = c.viewChanged()
 			if _, fresh := c.local(); !fresh {
 				return cmp.Or(c.checkOrigin(r, trust), errNotFresh)
 			}
@@ -341,7 +341,7 @@ func (c *Controller) WatchMap(r *flotillav1.WatchMapRequest, stream grpc.ServerS
 			return status.FromContextError(err).Err()
 		}
 		if c.ctx.Err() != nil {
-			return status.Error(codes.Unavailable, ErrStopped.Error())
+			return status.Error(codes.Unavailable, errStopped.Error())
 		}
 	}
 }

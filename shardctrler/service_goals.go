@@ -12,25 +12,16 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// These are the orders that state a goal, and their parts. They need feature level 6.
-type (
-	MoveShards    = topology.MoveShards
-	Reassigned    = topology.Reassigned
-	DrainNodes    = topology.DrainNodes
-	MoveReplica   = topology.MoveReplica
-	UnpinReplicas = topology.UnpinReplicas
-)
-
 // goalFromWire converts a request to an order that states a goal. It returns nil if the request has no such order.
 func goalFromWire(s *topology.State, r *flotillav1.ChangeClusterRequest) (topology.Command, error) {
 	var command topology.Command
 	switch change := r.Change.(type) {
 	case *flotillav1.ChangeClusterRequest_MoveShards:
-		var order MoveShards
+		var order topology.MoveShards
 		for _, move := range change.MoveShards.GetShards() {
-			order.Shards = append(order.Shards, Reassigned{Shard: shardmap.ShardID(move.GetShard()), To: raft.GroupID(move.GetToGroup())})
+			order.Shards = append(order.Shards, topology.Reassigned{Shard: shardmap.ShardID(move.GetShard()), To: raft.GroupID(move.GetToGroup())})
 		}
-		slices.SortFunc(order.Shards, func(a, b Reassigned) int { return cmp.Compare(a.Shard, b.Shard) })
+		slices.SortFunc(order.Shards, func(a, b topology.Reassigned) int { return cmp.Compare(a.Shard, b.Shard) })
 		order.Shards = slices.Compact(order.Shards)
 		if len(order.Shards) > shardmap.ShardsMax {
 			return nil, topology.Invalidf("%d shards: want at most %d", len(order.Shards), shardmap.ShardsMax)
@@ -42,12 +33,12 @@ func goalFromWire(s *topology.State, r *flotillav1.ChangeClusterRequest) (topolo
 		if nodes = slices.Compact(nodes); len(nodes) > len(s.Nodes) {
 			return nil, topology.Invalidf("the order names %s, and the cluster has %d", phrase.Count(len(nodes), "node"), len(s.Nodes))
 		}
-		command = DrainNodes{Nodes: nodes, Back: change.DrainNodes.GetBack()}
+		command = topology.DrainNodes{Nodes: nodes, Back: change.DrainNodes.GetBack()}
 	case *flotillav1.ChangeClusterRequest_MoveReplica:
 		move := change.MoveReplica
-		command = MoveReplica{Group: raft.GroupID(move.GetGroup()), From: raft.NodeID(move.GetFromNode()), To: raft.NodeID(move.GetToNode())}
+		command = topology.MoveReplica{Group: raft.GroupID(move.GetGroup()), From: raft.NodeID(move.GetFromNode()), To: raft.NodeID(move.GetToNode())}
 	case *flotillav1.ChangeClusterRequest_UnpinReplicas:
-		command = UnpinReplicas{Group: raft.GroupID(change.UnpinReplicas)}
+		command = topology.UnpinReplicas{Group: raft.GroupID(change.UnpinReplicas)}
 	default:
 		return nil, nil
 	}

@@ -67,7 +67,7 @@ func (c *Controller) awaitCancel(ctx context.Context, id topology.OperationID) (
 		case <-ctx.Done():
 			return nil, fmt.Errorf("move %d will be cancelled if it is not too late; see `flotilla move list`: %w", id, ctx.Err())
 		case <-c.ctx.Done():
-			return nil, ErrStopped
+			return nil, errStopped
 		}
 	}
 }

@@ -157,17 +157,11 @@ func dryRunResponse(ctx context.Context, s *topology.State, observed topology.Ob
 	for _, id := range r.LoseNodes {
 		whatIf.Lose = append(whatIf.Lose, raft.NodeID(id))
 	}
-	forecast, err := Foresee(ctx, s, observed, whatIf)
+	forecast, err := planner.Foresee(ctx.Err, s, observed, whatIf)
 	if err != nil {
 		return nil, err
 	}
 	return &flotillav1.ChangeClusterResponse{Foresight: foresightToWire(forecast, topology.NamesIn(s))}, nil
-}
-
-// Foresee predicts what the planner would do after a change, if nothing else happened and every operation
-// succeeded. It takes seconds in a large cluster, and stops when ctx ends.
-func Foresee(ctx context.Context, s *topology.State, o topology.Observed, w planner.WhatIf) (planner.Foresight, error) {
-	return planner.Foresee(ctx.Err, s, o, w)
 }
 
 func foresightToWire(f planner.Foresight, namer phrase.Names) *flotillav1.Foresight {

@@ -322,10 +322,10 @@ type loneView struct {
 	freshAt time.Time
 }
 
-func (v loneView) local() (*Machine, bool) { return v.machine, !time.Now().Before(v.freshAt) }
-func (loneView) self() raft.NodeID         { return 1 }
-func (loneView) peerAddrs() []string       { return nil }
-func (loneView) News() <-chan struct{}     { return nil }
+func (v loneView) local() (*Machine, bool)    { return v.machine, !time.Now().Before(v.freshAt) }
+func (loneView) self() raft.NodeID            { return 1 }
+func (loneView) peerAddrs() []string          { return nil }
+func (loneView) viewChanged() <-chan struct{} { return nil }
 
 func TestALoneNodeSoonFindsItsMap(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {

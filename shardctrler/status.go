@@ -33,8 +33,8 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	if host == nil {
 		return nil, toStatus(c.noCluster())
 	}
-	if counter, ok := c.options.Shards.(KeyCounter); ok && r.OnlyKeys {
-		return reportKeys(id.Node, host, counter), nil
+	if r.OnlyKeys {
+		return reportKeys(id.Node, host, c.options.Shards), nil
 	}
 	var report *flotillav1.NodeReport
 	if r.GroupsAfter != nil && r.ReplicaOf == 0 && !r.Shards {
@@ -46,13 +46,10 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 		for _, g := range report.Groups {
 			c.addLevel(g)
 		}
-		report.Ready, report.Waits = readiness(&c.options)
+		report.Ready, report.Waits = c.options.Home.Readiness()
 	}
 	levels := c.ownLevels()
 	report.Version, report.Protocol, report.Level = levels.Version, levels.Highest, levels.Prepared
-	if c.options.Warnings != nil {
-		report.Warnings = c.options.Warnings()
-	}
 	if m := c.maps.Current(); m != nil {
 		report.MapRevision = m.Revision
 	}
@@ -61,7 +58,10 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	if r.IdleGoals != nil {
 		c.idleGoals.Store(&receivedGoals{r.IdleGoals, time.Now()})
 	}
-	report.Links = exchangeLinks(c.options.Home, r)
+	if r.CampaignsLast != nil {
+		c.options.Home.SetCampaignsLast(*r.CampaignsLast)
+	}
+	report.Links = c.options.Home.Links()
 	if c.options.Failures != nil {
 		report.Failures = c.options.Failures()
 	}
@@ -81,8 +81,8 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	}
 	report.Cores = uint32(max(1, cores))
 	report.Millicores = uint32(max(0, millicores))
-	if f, ok := c.options.Shards.(followerLoadReporter); ok && (r.GroupsAfter == nil || r.HotKeys) {
-		report.FollowerLoads = f.FollowerLoads(r.HotKeys)
+	if r.GroupsAfter == nil || r.HotKeys {
+		report.FollowerLoads = c.options.Shards.FollowerLoads(r.HotKeys)
 	}
 	report.Waits = slices.Concat(report.Waits, c.awaitedReports())
 	plannerWaits, notes := c.plannerState()
@@ -93,9 +93,7 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	if c.options.SlowRequests != nil && r.Slow {
 		report.Slow = c.options.SlowRequests()
 	}
-	if h, ok := host.(multiraftHost); ok {
-		report.Snapshots = h.snapshots()
-	}
+	report.Snapshots = host.Snapshots()
 	report.Absences = c.absences()
 	if _, _, machine := c.parts(); machine != nil {
 		// Receivers use this field only below feature level 4. At those levels the number of replicas cannot change, so
@@ -108,19 +106,6 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	}
 	report.WaitingFor = waits.Texts(report.Waits)
 	return report, nil
-}
-
-// readinessReporter is a Home that replaces Options.Ready, because it knows the kinds of its waits.
-type readinessReporter interface {
-	Readiness() (ready bool, waitingFor []*flotillav1.Wait)
-}
-
-func readiness(o *Options) (ready bool, waitingFor []*flotillav1.Wait) {
-	if home, ok := o.Home.(readinessReporter); ok {
-		return home.Readiness()
-	}
-	ready, lines := o.Ready()
-	return ready, waits.Read(nil, lines)
 }
 
 // nodeResponse pairs a node with its report. The field report is nil if the node did not respond in time.

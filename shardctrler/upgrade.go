@@ -135,14 +135,14 @@ func (c *Controller) finishUpgrade(ctx context.Context, o UpgradeOrder) (*flotil
 // UpgradeSteps are the actions with which the leader of the config group raises the feature level.
 type UpgradeSteps interface {
 	// LatestState returns the latest state. It fails if this node does not lead the config group.
-	LatestState(ctx context.Context) (*State, error)
+	LatestState(ctx context.Context) (*topology.State, error)
 	// AskLevels asks the nodes in parallel which levels they support. If level is not 0, they also prepare for it.
 	// It returns one result for each node.
 	AskLevels(ctx context.Context, nodes []raft.NodeID, level uint32) []LevelAnswer
 	// PrepareOwn marks the files of the leader's own node with the level.
 	PrepareOwn(level uint32) error
 	// RaiseLevel commits the level.
-	RaiseLevel(ctx context.Context, c RaiseLevel) error
+	RaiseLevel(ctx context.Context, c topology.RaiseLevel) error
 }
 
 // LevelAnswer is a node's response to PrepareLevel, or the error of that call.
@@ -165,7 +165,7 @@ type UpgradeOrder struct {
 
 // RaiseClusterLevel raises the cluster's feature level. If a node or a client blocks the upgrade, the level stays
 // unchanged, and the returned status names it. The returned state is nil in that case, and otherwise has the new level.
-func RaiseClusterLevel(ctx context.Context, steps UpgradeSteps, o UpgradeOrder) (answer *flotillav1.UpgradeStatus, s *State, err error) {
+func RaiseClusterLevel(ctx context.Context, steps UpgradeSteps, o UpgradeOrder) (answer *flotillav1.UpgradeStatus, s *topology.State, err error) {
 	var accessChanges []string
 	for {
 		s, err = steps.LatestState(ctx)
@@ -209,7 +209,7 @@ func RaiseClusterLevel(ctx context.Context, steps UpgradeSteps, o UpgradeOrder) 
 type localUpgradeSteps struct{ c *Controller }
 
 // LatestState implements UpgradeSteps.
-func (a localUpgradeSteps) LatestState(ctx context.Context) (*State, error) {
+func (a localUpgradeSteps) LatestState(ctx context.Context) (*topology.State, error) {
 	return a.c.leaderState(ctx)
 }
 
@@ -217,7 +217,7 @@ func (a localUpgradeSteps) LatestState(ctx context.Context) (*State, error) {
 func (a localUpgradeSteps) PrepareOwn(level uint32) error { return a.c.options.Levels.Prepare(level) }
 
 // RaiseLevel implements UpgradeSteps.
-func (a localUpgradeSteps) RaiseLevel(ctx context.Context, c RaiseLevel) error {
+func (a localUpgradeSteps) RaiseLevel(ctx context.Context, c topology.RaiseLevel) error {
 	_, err := a.c.propose(ctx, c)
 	if err == nil {
 		a.c.logger.Info("raised the feature level of the cluster", "level", c.Level)

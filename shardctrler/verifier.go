@@ -230,7 +230,7 @@ func (v verifierService) RecordChecks(ctx context.Context, r *flotillav1.RecordC
 			return nil, topology.ErrNoChecksYet
 		}
 		before := lead.machine.State()
-		for _, command := range verifier.Commands(r, configClock(lead.host)) {
+		for _, command := range verifier.Commands(r, lead.host.Clock()) {
 			if _, err := v.c.propose(ctx, command); err != nil {
 				return nil, fmt.Errorf("record checks: %w", err)
 			}
@@ -255,20 +255,10 @@ func (v verifierService) recordVerified(ctx context.Context, m *shardmap.Map) er
 	return err
 }
 
-// configClock returns the time that a new entry of the config group would get, in Unix milliseconds. That time is
-// derived from the clocks of several members, so a single wrong clock does not change it. It is 0 while too few of
-// those clocks are known.
-func configClock(host Host) int64 {
-	if h, ok := host.(multiraftHost); ok {
-		return h.host.GroupClock(raft.ConfigGroup)
-	}
-	return time.Now().UnixMilli()
-}
-
 // compareInBackground compares the replicas of all groups while this node leads the config group.
 func (c *Controller) compareInBackground(ctx context.Context) {
 	for startedAt := time.Now(); ctx.Err() == nil && c.options.Checker != nil; {
-		viewChanged, newMap := c.News(), c.maps.Changed()
+		viewChanged, newMap := c.viewChanged(), c.maps.Changed()
 		if lead, leads := c.currentLeadership(); leads && lead.machine.State().Has(protocol.Level5) {
 			c.backgroundComparison(lead, startedAt).Run(ctx)
 			continue
@@ -291,7 +281,7 @@ func (c *Controller) backgroundComparison(lead configLeadership, startedAt time.
 		},
 		State:       lead.machine.State,
 		Changed:     c.maps.Changed,
-		Clock:       func() int64 { return configClock(lead.host) },
+		Clock:       lead.host.Clock,
 		Propose:     c.propose,
 		LastSeen:    c.LastSeen,
 		Compare:     c.compareRange,
@@ -308,7 +298,7 @@ func (c *Controller) recordedChecks() *flotillav1.RecordedChecks {
 	if !leads || !lead.machine.State().Has(protocol.Level5) {
 		return nil
 	}
-	return verifier.Recorded(lead.machine.State(), configClock(lead.host))
+	return verifier.Recorded(lead.machine.State(), lead.host.Clock())
 }
 
 // addVerification adds the state of the checks to a status. The field Groups of the status must already be set.

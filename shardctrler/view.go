@@ -8,7 +8,6 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -181,14 +180,9 @@ func (e *undecidedError) Error() string { return isolatedText + ", because " + e
 // Is makes the error match ErrNotInitialised.
 func (e *undecidedError) Is(target error) bool { return target == topology.ErrNotInitialised }
 
-// SaysNoCluster reports whether a node refused a call with this message because it belongs to no cluster.
-func SaysNoCluster(message string) bool {
-	return storedtext.MentionsNoCluster(message)
-}
-
-// News returns a channel that is closed when the identity, the peers or a leader may
+// viewChanged returns a channel that is closed when the identity, the peers or a leader may
 // have changed.
-func (c *Controller) News() <-chan struct{} { return c.changed.Wait() }
+func (c *Controller) viewChanged() <-chan struct{} { return c.changed.Wait() }
 
 // PeersChanged must be called when the result of Options.Peers has changed.
 func (c *Controller) PeersChanged() { c.changed.Fire() }

@@ -130,7 +130,7 @@ func codeOf(err error) codes.Code {
 		return codes.AlreadyExists
 	case errors.As(err, &forgotten), errors.Is(err, topology.ErrNoConfig):
 		return codes.NotFound
-	case errors.As(err, &stale), errors.As(err, &mismatch), errors.As(err, &tooOld), errors.Is(err, topology.ErrInitialised), errors.Is(err, ErrHeardOfCluster),
+	case errors.As(err, &stale), errors.As(err, &mismatch), errors.As(err, &tooOld), errors.Is(err, topology.ErrInitialised), errors.Is(err, errHeardOfCluster),
 		errors.Is(err, topology.ErrOtherCluster), errors.Is(err, topology.ErrNodeRemoved), errors.Is(err, topology.ErrUnknownNode):
 		return codes.FailedPrecondition
 	case errors.Is(err, topology.ErrTooManyNodes):

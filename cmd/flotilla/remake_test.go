@@ -8,10 +8,10 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
-	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
 // lostGroup is a group whose only node has been killed.
@@ -84,7 +84,7 @@ func TestOneCommandRemakesTheShardsOfALostGroup(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		lost := c.loseAGroup()
 		byGroup := fmt.Sprint("shard remake --group ", lost.id)
-		byList := "shard remake " + strings.ReplaceAll(shardctrler.IDsText(lost.shards[:100]), " ", ",")
+		byList := "shard remake " + strings.ReplaceAll(phrase.IDs(lost.shards[:100]), " ", ",")
 		c.expect("status", exitOK, "`flotilla "+byGroup+"`")
 		c.expect(fmt.Sprint(byList, ",", lost.keptShard), exitFailed, fmt.Sprintf("shard %d is not known to be lost", lost.keptShard))
 		c.expect(byList+",512", exitFailed, "there is no shard 512")
@@ -97,7 +97,7 @@ func TestOneCommandRemakesTheShardsOfALostGroup(t *testing.T) {
 
 		c.expect(byList, exitOK, "no longer lost, and left unchanged: 100 shards")
 		c.expect(single, exitOK, "no longer lost")
-		c.expect("shard remake "+shardctrler.IDsText(lost.shards), exitOK, "no longer lost")
+		c.expect("shard remake "+phrase.IDs(lost.shards), exitOK, "no longer lost")
 		c.expect(byGroup, exitOK, "found no lost shards")
 		c.expect("get "+lost.lostKey, exitOK, "new")
 	})

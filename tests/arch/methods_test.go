@@ -23,7 +23,7 @@ type largeType struct {
 // largeTypes lists the types that may have more methods.
 var largeTypes = map[string]largeType{
 	"client.Client":           {115, "it is the public API of Go programs, with a method for each operation"},
-	"shardctrler.Controller":  {135, "it is public, and has a method for each RPC of the Cluster service"},
+	"shardctrler.Controller":  {135, "it has a method for each RPC of the Cluster service"},
 	"raft.Raft":               {155, "it is public, and all rules of Raft share the state of one replica"},
 	"internal/routing.Router": {135, "it is public, and one step decides about routes, retries and transactions together"},
 

@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/ctrltest"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -98,9 +99,9 @@ func (n *node) initCluster() {
 // initialise proposes Init until the cluster exists.
 func (n *node) initialise() {
 	p := &n.w.profile
-	command := shardctrler.Init{ClusterID: clusterID, Shards: uint64(p.shards), Replicas: uint64(p.replicas), Groups: uint64(p.groups),
+	command := ctrltest.Init{ClusterID: clusterID, Shards: uint64(p.shards), Replicas: uint64(p.replicas), Groups: uint64(p.groups),
 		ReplaceAfter: uint64(p.replaceAfter.Milliseconds()), First: n.registration(), Level: n.levels.Prepared()}
-	n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(command), func(multiraft.Result) {})
+	n.host.ProposeUrgent(raft.ConfigGroup, ctrltest.EncodeCommand(command), func(multiraft.Result) {})
 	n.schedule(100*time.Millisecond, func() {
 		if n.control.machine == nil || !n.control.machine.State().Initialised() {
 			n.initialise()
@@ -188,12 +189,12 @@ func (n *node) registerHere(r shardctrler.Registration, sender protocol.Node, re
 	if n.host == nil || !n.leadsConfigGroup() || protocol.Check(n.greeting().Node, sender) != nil {
 		return
 	}
-	command := shardctrler.Register{Registration: r}
+	command := ctrltest.Register{Registration: r}
 	if n.control.machine.State().Has(2 /* feature level */) {
 		command.Highest = sender.Current
 	}
-	n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(command), func(res multiraft.Result) {
-		if registered, ok := res.Value.(shardctrler.Registered); ok && res.Err == nil {
+	n.host.ProposeUrgent(raft.ConfigGroup, ctrltest.EncodeCommand(command), func(res multiraft.Result) {
+		if registered, ok := res.Value.(ctrltest.Registered); ok && res.Err == nil {
 			respond(registered.Node, n.control.machine.State().Level)
 		}
 	})
@@ -379,7 +380,7 @@ func (n *node) reconcile() {
 	}
 	for _, c := range out.Commands {
 		leadership.pendingCommands++
-		n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(c), func(multiraft.Result) { leadership.pendingCommands-- })
+		n.host.ProposeUrgent(raft.ConfigGroup, ctrltest.EncodeCommand(c), func(multiraft.Result) { leadership.pendingCommands-- })
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/ctrltest"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -56,7 +57,7 @@ func newGrowth(t *testing.T, seed uint64, shards int) *growth {
 	}
 	g.waitUntil("the cluster serves", func() bool { return w.phase == phaseFaulty })
 	g.waitUntil("the planner owns the groups", func() bool {
-		g.propose(shardctrler.Set{Name: "groups", Number: 1}) // 1 turns on Policy.AutoGroups
+		g.propose(ctrltest.Set{Name: "groups", Number: 1}) // 1 turns on Policy.AutoGroups
 		return g.state().Policy.AutoGroups
 	})
 	t.Cleanup(w.end)
@@ -104,10 +105,10 @@ func (g *growth) state() *shardctrler.State {
 	return latest
 }
 
-func (g *growth) propose(c shardctrler.Command) {
+func (g *growth) propose(c ctrltest.Command) {
 	for _, n := range g.upNodes() {
 		if n.leadsConfigGroup() {
-			n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(c), func(multiraft.Result) {})
+			n.host.ProposeUrgent(raft.ConfigGroup, ctrltest.EncodeCommand(c), func(multiraft.Result) {})
 			n.runUntilIdle()
 		}
 	}
@@ -131,15 +132,15 @@ func (g *growth) lose(n *node) {
 	n.crash()
 	n.wiped = true
 	g.waitUntil("the node is removed", func() bool {
-		g.propose(shardctrler.RemoveNode{Node: n.id})
-		return slices.ContainsFunc(g.state().Nodes, func(o shardctrler.Node) bool { return o.ID == n.id && o.State == shardmap.NodeRemoved })
+		g.propose(ctrltest.RemoveNode{Node: n.id})
+		return slices.ContainsFunc(g.state().Nodes, func(o ctrltest.Node) bool { return o.ID == n.id && o.State == shardmap.NodeRemoved })
 	})
 }
 
 // waitStable waits until the planner has made no decision for stableFor, and then checks the cluster.
 func (g *growth) waitStable(change string) {
 	g.t.Helper()
-	began, lastDecision, stableSince := g.now, shardctrler.DecisionID(0), g.now
+	began, lastDecision, stableSince := g.now, ctrltest.DecisionID(0), g.now
 	g.waitUntil("the cluster is stable after "+change, func() bool {
 		if s := g.state(); s.LastDecision != lastDecision || g.pendingMove() != "" {
 			lastDecision = s.LastDecision
@@ -230,12 +231,12 @@ func growAndShrink(t *testing.T, seed uint64) {
 	crashUntilGroups(12)
 	for _, n := range g.nodes[3:] {
 		g.waitUntil("the node is being drained", func() bool {
-			g.propose(shardctrler.DrainNode{Node: n.id})
+			g.propose(ctrltest.DrainNode{Node: n.id})
 			return g.state().Nodes[n.id-1].Drain
 		})
 	}
 	g.waitUntil("groups leave", func() bool {
-		return slices.ContainsFunc(g.state().Groups, func(g shardctrler.Group) bool { return g.Leaving })
+		return slices.ContainsFunc(g.state().Groups, func(g ctrltest.Group) bool { return g.Leaving })
 	})
 	crashUntilGroups(6)
 	g.finish()

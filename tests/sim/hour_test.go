@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
-	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/ctrltest"
 )
 
 var ordersFlag = flag.Duration("orders", 0, "simulated `duration` of TestAnOperatorsHour; 0 means a duration that fits into a test run")
@@ -53,7 +53,7 @@ func TestAnOperatorsHour(t *testing.T) {
 	if r.Violation != nil {
 		t.Fatalf("seed %d: %v\nreplay: go test ./tests/sim -run TestAnOperatorsHour -first %d -orders %v", *firstFlag, r.Violation, *firstFlag, duration)
 	}
-	decisions, events := shardctrler.DecisionID(0), uint64(0)
+	decisions, events := ctrltest.DecisionID(0), uint64(0)
 	for _, n := range w.nodes {
 		if m := n.control.machine; m != nil {
 			decisions = max(decisions, m.State().LastDecision)
@@ -63,7 +63,7 @@ func TestAnOperatorsHour(t *testing.T) {
 	t.Logf("in %v of simulated time: %d rounds of explanations, %d decisions, %d events, %+v", r.Took, checks, decisions, events, r.Counts)
 	// The bounds are low, because half of the commands are refused and no
 	// decisions are made without a leader.
-	if c := r.Counts; decisions < shardctrler.DecisionID(duration/(6*time.Second)) || c.Moves+c.Drains+c.Joins+c.Leaves < int(duration/(15*time.Second)) {
+	if c := r.Counts; decisions < ctrltest.DecisionID(duration/(6*time.Second)) || c.Moves+c.Drains+c.Joins+c.Leaves < int(duration/(15*time.Second)) {
 		t.Errorf("only %d decisions and %d operator commands took effect, too few for a meaningful test",
 			decisions, c.Moves+c.Drains+c.Joins+c.Leaves)
 	}

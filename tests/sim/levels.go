@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
-	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/ctrltest"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -169,8 +169,8 @@ func (c *levelChecker) checkEntry(n *node, group raft.GroupID, e multiraft.Appli
 // checkRaise checks that all nodes listed in a RaiseLevel command are really prepared for the
 // level.
 func (c *levelChecker) checkRaise(command []byte) {
-	decoded, err := shardctrler.DecodeCommand(command)
-	raise, ok := decoded.(shardctrler.RaiseLevel)
+	decoded, err := ctrltest.DecodeCommand(command)
+	raise, ok := decoded.(ctrltest.RaiseLevel)
 	if err != nil || !ok {
 		return
 	}

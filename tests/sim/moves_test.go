@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
-	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/ctrltest"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -174,7 +174,7 @@ func (s *moveScenario) requestMove() {
 	var propose func()
 	propose = func() {
 		if n := s.w.leader(raft.ConfigGroup); n != nil {
-			n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(shardctrler.OrderMove{Shard: shard, To: s.targetGroup}), func(multiraft.Result) {})
+			n.host.ProposeUrgent(raft.ConfigGroup, ctrltest.EncodeCommand(ctrltest.OrderMove{Shard: shard, To: s.targetGroup}), func(multiraft.Result) {})
 			n.runUntilIdle()
 		}
 		s.w.after(300*time.Millisecond, func() {
@@ -192,7 +192,7 @@ func (s *moveScenario) currentStep() moveStep {
 	if n := s.w.leader(raft.ConfigGroup); n != nil {
 		for _, m := range n.control.machine.State().Moves {
 			step = stepOrdered
-			if m.State == shardctrler.MoveDone {
+			if m.State == ctrltest.MoveDone {
 				return stepDone
 			}
 		}

@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
-	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/ctrltest"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -31,20 +31,20 @@ func (w *world) operate() {
 		return
 	}
 	w.note("order", leader.num, 0, 0, func() string { return fmt.Sprintf("%T%+v", command, command) })
-	leader.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(command), func(r multiraft.Result) {
+	leader.host.ProposeUrgent(raft.ConfigGroup, ctrltest.EncodeCommand(command), func(r multiraft.Result) {
 		if _, refused := r.Value.(error); r.Err != nil || refused {
 			return
 		}
 		switch command.(type) {
-		case shardctrler.OrderMove:
+		case ctrltest.OrderMove:
 			w.counts.Moves++
-		case shardctrler.CancelMove:
+		case ctrltest.CancelMove:
 			w.counts.Cancels++
-		case shardctrler.AddGroups:
+		case ctrltest.AddGroups:
 			w.counts.Joins++
-		case shardctrler.RemoveGroup:
+		case ctrltest.RemoveGroup:
 			w.counts.Leaves++
-		case shardctrler.DrainNode:
+		case ctrltest.DrainNode:
 			w.counts.Drains++
 		}
 		w.note("ordered", leader.num, 0, 0, nil)
@@ -53,7 +53,7 @@ func (w *world) operate() {
 }
 
 // drawCommand draws an operator command. It may return nil.
-func (w *world) drawCommand(leader *node) shardctrler.Command {
+func (w *world) drawCommand(leader *node) ctrltest.Command {
 	state := leader.control.machine.State()
 	if state.Has(protocol.Level6) && w.chance(20) {
 		return drawHold(w.rng)
@@ -62,31 +62,31 @@ func (w *world) drawCommand(leader *node) shardctrler.Command {
 	switch roll := w.rng.IntN(100); {
 	case roll < 60 || w.profile.replicas > 3:
 		key := fmt.Sprint(string("rcl"[w.rng.IntN(3)]), w.rng.IntN(w.profile.keys))
-		return shardctrler.OrderMove{Shard: shardmap.Shard([]byte(key), w.profile.shards), To: group}
+		return ctrltest.OrderMove{Shard: shardmap.Shard([]byte(key), w.profile.shards), To: group}
 	case roll < 75:
 		if n := len(state.Moves); n > 0 {
-			return shardctrler.CancelMove{Move: state.Moves[n-1-w.rng.IntN(min(n, 3))].ID}
+			return ctrltest.CancelMove{Move: state.Moves[n-1-w.rng.IntN(min(n, 3))].ID}
 		}
 	case roll < 82:
-		var observed shardctrler.Observed
+		var observed ctrltest.Observed
 		for _, n := range state.Nodes {
-			observed.Nodes = append(observed.Nodes, shardctrler.ObservedNode{ID: n.ID, Alive: leader.Alive(n.ID)})
+			observed.Nodes = append(observed.Nodes, ctrltest.ObservedNode{ID: n.ID, Alive: leader.Alive(n.ID)})
 		}
-		if command, err := shardctrler.Join(state, observed, 1 /* groups */, 0 /* config */); err == nil && len(state.Groups) < maxGroups {
+		if command, err := ctrltest.AddGroupsCommand(state, observed, 1 /* groups */, 0 /* config */); err == nil && len(state.Groups) < maxGroups {
 			return command
 		}
 	case roll < 88:
-		return shardctrler.RemoveGroup{Group: group}
+		return ctrltest.RemoveGroup{Group: group}
 	default:
-		return shardctrler.DrainNode{Node: state.Nodes[w.rng.IntN(len(state.Nodes))].ID, Back: w.chance(60)}
+		return ctrltest.DrainNode{Node: state.Nodes[w.rng.IntN(len(state.Nodes))].ID, Back: w.chance(60)}
 	}
 	return nil
 }
 
 // drawHold draws a command that pauses, resumes or cancels the copies. A pause and a cancellation end by themselves
 // soon after the faults.
-func drawHold(rng *rand.Rand) shardctrler.Command {
+func drawHold(rng *rand.Rand) ctrltest.Command {
 	length := time.Duration(1+rng.IntN(3)) * time.Second
-	commands := []shardctrler.Command{shardctrler.PauseMoves{For: length}, shardctrler.ResumeMoves{}, shardctrler.CancelAllMoves{For: length}}
+	commands := []ctrltest.Command{ctrltest.PauseMoves{For: length}, ctrltest.ResumeMoves{}, ctrltest.CancelAllMoves{For: length}}
 	return commands[drawIndex(rng, []int{2, 2, 1})]
 }

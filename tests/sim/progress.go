@@ -8,7 +8,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
-	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/ctrltest"
 )
 
 const (
@@ -244,7 +244,7 @@ func (w *world) pendingMove() string {
 			}
 		}
 		for _, m := range state.Moves {
-			if m.State == shardctrler.MoveOrdered || m.State == shardctrler.MoveServed {
+			if m.State == ctrltest.MoveOrdered || m.State == ctrltest.MoveServed {
 				return fmt.Sprintf("move %d of shard %d from group %d to group %d is %v", m.ID, m.Shard, m.From, m.To, m.State)
 			}
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/ctrltest"
 )
 
 // status returns what flotilla status would get at this instant.
@@ -91,9 +92,9 @@ func tryPromises(t *testing.T, seed uint64) {
 			g.hardware.diskBytes[n] = g.nextDiskBytes()
 			n.start()
 		case round == 15 && g.chance(50):
-			g.propose(shardctrler.Set{Name: "replicas", Number: 5})
+			g.propose(ctrltest.Set{Name: "replicas", Number: 5})
 		case round%6 == 0:
-			g.propose(shardctrler.DrainNode{Node: g.anyUp().id})
+			g.propose(ctrltest.DrainNode{Node: g.anyUp().id})
 		case g.chance(25):
 			g.anyUp().crash()
 		}

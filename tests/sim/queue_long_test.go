@@ -13,6 +13,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/ctrltest"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -118,7 +119,7 @@ func (b *badDay) changed() {
 	b.changedAt, b.balancedAs = b.now, ""
 }
 
-func (b *badDay) order(c shardctrler.Command) {
+func (b *badDay) order(c ctrltest.Command) {
 	b.note("order", 0, 0, 0, func() string { return fmt.Sprintf("%T%+v", c, c) })
 	b.changed()
 	b.propose(c)
@@ -131,27 +132,27 @@ func (b *badDay) act() {
 	switch roll := b.rng.IntN(100); {
 	case roll < 7:
 		first := shardmap.ShardID(b.rng.IntN(len(s.Shards) - 2))
-		b.order(shardctrler.MoveShards{Shards: []shardctrler.Reassigned{{Shard: first, To: group}, {Shard: first + 1, To: group}, {Shard: first + 2, To: group}}})
+		b.order(ctrltest.MoveShards{Shards: []ctrltest.Reassigned{{Shard: first, To: group}, {Shard: first + 1, To: group}, {Shard: first + 2, To: group}}})
 	case roll < 14:
 		g, _ := s.Group(group)
-		b.order(shardctrler.MoveReplica{Group: group, From: g.Members[0].Node, To: b.anyUp().id})
+		b.order(ctrltest.MoveReplica{Group: group, From: g.Members[0].Node, To: b.anyUp().id})
 	case roll < 22:
-		b.order(shardctrler.OrderMove{Shard: shardmap.ShardID(b.rng.IntN(len(s.Shards))), To: group})
+		b.order(ctrltest.OrderMove{Shard: shardmap.ShardID(b.rng.IntN(len(s.Shards))), To: group})
 	case roll < 40:
-		b.order(shardctrler.DrainNode{Node: b.anyUp().id})
+		b.order(ctrltest.DrainNode{Node: b.anyUp().id})
 	case roll < 52:
-		if i := slices.IndexFunc(s.Nodes, func(n shardctrler.Node) bool { return n.State == shardmap.NodeDraining }); i >= 0 {
-			b.order(shardctrler.DrainNode{Node: s.Nodes[i].ID, Back: true})
+		if i := slices.IndexFunc(s.Nodes, func(n ctrltest.Node) bool { return n.State == shardmap.NodeDraining }); i >= 0 {
+			b.order(ctrltest.DrainNode{Node: s.Nodes[i].ID, Back: true})
 		}
 	case roll < 62:
-		b.order(shardctrler.PauseMoves{For: time.Duration(b.rng.IntN(3)) * 10 * time.Second})
+		b.order(ctrltest.PauseMoves{For: time.Duration(b.rng.IntN(3)) * 10 * time.Second})
 	case roll < 74:
-		b.order(shardctrler.ResumeMoves{})
+		b.order(ctrltest.ResumeMoves{})
 	case roll < 80:
-		b.order(shardctrler.CancelAllMoves{For: time.Duration(b.rng.IntN(3)) * 10 * time.Second})
+		b.order(ctrltest.CancelAllMoves{For: time.Duration(b.rng.IntN(3)) * 10 * time.Second})
 	case roll < 85:
 		if moves := s.MovesUnderWay(); len(moves) > 0 {
-			b.order(shardctrler.CancelMove{Move: moves[b.rng.IntN(len(moves))].ID})
+			b.order(ctrltest.CancelMove{Move: moves[b.rng.IntN(len(moves))].ID})
 		}
 	default:
 		b.changeConfigLeader()
@@ -191,21 +192,21 @@ func (b *badDay) endDay() {
 	defer b.spareLeaders()()
 	b.waitUntil("the planner has finished, or says what holds it up", func() bool {
 		outlook, isKnown := b.outlook()
-		return isKnown && (outlook.Has(shardctrler.ObstacleHeld) || !outlook.Has(shardctrler.ObstacleBusy))
+		return isKnown && (outlook.Has(ctrltest.ObstacleHeld) || !outlook.Has(ctrltest.ObstacleBusy))
 	})
 	b.advance(2 * reactWithin)
 	b.waitUntil("the lost node is removed, and nothing is held back", func() bool {
 		s, isDone := b.state(), true
 		for _, n := range s.Nodes {
 			if n.ID == b.lost.id && n.State != shardmap.NodeRemoved {
-				b.order(shardctrler.RemoveNode{Node: n.ID})
+				b.order(ctrltest.RemoveNode{Node: n.ID})
 				isDone = false
 			} else if n.State == shardmap.NodeDraining {
-				b.order(shardctrler.DrainNode{Node: n.ID, Back: true})
+				b.order(ctrltest.DrainNode{Node: n.ID, Back: true})
 				isDone = false
 			}
 		}
-		b.order(shardctrler.ResumeMoves{})
+		b.order(ctrltest.ResumeMoves{})
 		return isDone && s.Holds.NextExpiry() == 0 && !s.Holds.Pause.IsOn()
 	})
 	b.waitBalanced()
@@ -229,10 +230,10 @@ func (b *badDay) waitBalanced() {
 }
 
 // outlook returns what flotilla move wait --balanced would be told.
-func (b *badDay) outlook() (shardctrler.Outlook, bool) {
+func (b *badDay) outlook() (ctrltest.Outlook, bool) {
 	leader := b.leader(raft.ConfigGroup)
 	if leader == nil || leader.control.leaderTerm == nil || leader.control.leaderTerm.barrierPending {
-		return shardctrler.Outlook{}, false
+		return ctrltest.Outlook{}, false
 	}
 	return leader.control.leaderTerm.reconciler.Outlook(leader.control.machine.State()), true
 }
@@ -291,7 +292,7 @@ func (b *badDay) copies(s *shardctrler.State) (copies []simCopy, anyEnding bool)
 	return copies, anyEnding
 }
 
-func (b *badDay) lacksVoter(g shardctrler.Group) bool {
+func (b *badDay) lacksVoter(g ctrltest.Group) bool {
 	return b.lost != nil && slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == b.lost.id && !m.Learner })
 }
 
@@ -380,7 +381,7 @@ func (b *badDay) checkRepairs(s *shardctrler.State, copies []simCopy, broken map
 func (b *badDay) checkOrders(s *shardctrler.State, copies []simCopy, anyEnding bool, broken map[string]string) {
 	goesFirst := func(c simCopy) bool { return c.isRepair || (c.isOrder && c.runs()) }
 	mayWait := s.Holds.Pause.IsOn() || anyEnding || slices.ContainsFunc(copies, goesFirst)
-	mayDrain := slices.ContainsFunc(s.Nodes, func(n shardctrler.Node) bool {
+	mayDrain := slices.ContainsFunc(s.Nodes, func(n ctrltest.Node) bool {
 		return n.State == shardmap.NodeDraining && !s.Holds.CancelsDrain(n.ID)
 	})
 	for _, c := range copies {

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/ctrltest"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -72,7 +72,7 @@ func TestAGroupIsRelievedWhileAnotherShardMoves(t *testing.T) {
 		s := g.state()
 		slow, hotGroup := s.ShardsOf(2)[0], s.Groups[3].ID
 		g.hardware.dropsPull = func(q *flotillav1.PullRequest) bool { return q.GetShard() == uint64(slow) }
-		g.propose(shardctrler.OrderMove{Shard: slow, To: 3})
+		g.propose(ctrltest.OrderMove{Shard: slow, To: 3})
 		g.advance(after)
 		g.hardware.loads = make(map[shardmap.ShardID]uint64)
 		for _, shard := range s.ShardsOf(hotGroup) {

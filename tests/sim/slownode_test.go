@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/ctrltest"
 )
 
 // TestASlowNodeLosesItsLeaderships slows down the leader of the config group, while clients work and all properties are
@@ -17,7 +17,7 @@ func TestASlowNodeLosesItsLeaderships(t *testing.T) {
 			g.advance(15 * time.Second)
 			n := g.nodes[slices.IndexFunc(g.nodes, (*node).leadsConfigGroup)]
 			leads := func() bool {
-				return slices.ContainsFunc(g.state().Groups, func(group shardctrler.Group) bool {
+				return slices.ContainsFunc(g.state().Groups, func(group ctrltest.Group) bool {
 					leader, _, _ := n.host.Leader(group.ID)
 					return leader.Node == n.id
 				})

@@ -8,7 +8,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
-	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/ctrltest"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv"
 )
@@ -19,9 +19,9 @@ type stateChecker struct {
 	digests map[raft.GroupID]map[raft.Index]digest
 	owners  map[shardGeneration]raft.GroupID
 	// replayed is the ID of the last decision that was replayed.
-	replayed shardctrler.DecisionID
+	replayed ctrltest.DecisionID
 	// explained is the ID of the last decision that was explained.
-	explained shardctrler.DecisionID
+	explained ctrltest.DecisionID
 	changes   map[changeID]changeHashes
 	// comparedChanges says how far each replica's changes have been compared. It is kept per server, because a server's
 	// change history ends with its process.
@@ -189,7 +189,7 @@ func (c *stateChecker) checkDecisions() {
 				continue
 			}
 			c.replayed = d.ID
-			if difference, err := d.Replay(); err != nil || difference != "" {
+			if difference, err := ctrltest.Replay(&d); err != nil || difference != "" {
 				c.w.fail("Replay", "decision %d: %s, %v", d.ID, difference, err)
 			}
 		}
@@ -203,12 +203,12 @@ func (c *stateChecker) checkExplained() {
 			continue
 		}
 		s := n.control.machine.State()
-		var observed shardctrler.Observed
+		var observed ctrltest.Observed
 		for _, other := range s.Nodes {
-			observed.Nodes = append(observed.Nodes, shardctrler.ObservedNode{ID: other.ID, Alive: n.Alive(other.ID)})
+			observed.Nodes = append(observed.Nodes, ctrltest.ObservedNode{ID: other.ID, Alive: n.Alive(other.ID)})
 		}
 		var err error
-		c.explained, err = shardctrler.CheckExplained(s, observed, c.explained)
+		c.explained, err = ctrltest.CheckExplained(s, observed, c.explained)
 		if err != nil {
 			c.w.fail("Explained", "%v", err)
 		}

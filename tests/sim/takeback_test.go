@@ -6,7 +6,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/ctrltest"
 )
 
 // The planner cancels the running moves at whatever step they have reached.
@@ -23,7 +23,7 @@ func growAndTakeBack(t *testing.T, seed uint64) {
 		}
 	}
 	g.advance(g.upTo(100 * time.Millisecond))
-	var drain shardctrler.DrainNodes
+	var drain ctrltest.DrainNodes
 	for _, n := range g.nodes[3:] {
 		drain.Nodes = append(drain.Nodes, n.id)
 	}
@@ -37,7 +37,7 @@ func growAndTakeBack(t *testing.T, seed uint64) {
 		n.restartIfDown()
 	}
 	hasLeavingGroup := func() bool {
-		return slices.ContainsFunc(g.state().Groups, func(g shardctrler.Group) bool { return g.Leaving })
+		return slices.ContainsFunc(g.state().Groups, func(g ctrltest.Group) bool { return g.Leaving })
 	}
 	g.waitUntil("groups are removed", func() bool {
 		g.propose(drain)
@@ -51,7 +51,7 @@ func growAndTakeBack(t *testing.T, seed uint64) {
 		if m.Cancel {
 			cancelled++
 		}
-		if m.Cancel && m.State == shardctrler.MoveDone {
+		if m.Cancel && m.State == ctrltest.MoveDone {
 			late++
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/ctrltest"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -170,12 +171,12 @@ func (u upgradeSteps) PrepareOwn(level uint32) error {
 }
 
 // RaiseLevel implements shardctrler.UpgradeSteps.
-func (u upgradeSteps) RaiseLevel(_ context.Context, c shardctrler.RaiseLevel) error {
+func (u upgradeSteps) RaiseLevel(_ context.Context, c ctrltest.RaiseLevel) error {
 	if u.n.process != u.proc {
 		return errStopped
 	}
 	done, proposeErr := false, error(nil)
-	u.n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(c), func(r multiraft.Result) {
+	u.n.host.ProposeUrgent(raft.ConfigGroup, ctrltest.EncodeCommand(c), func(r multiraft.Result) {
 		done = true
 		proposeErr = r.Err
 		if refusal, ok := r.Value.(error); ok && proposeErr == nil {
@@ -278,7 +279,7 @@ func (w *world) removeWiped(leader *node, s *shardctrler.State) {
 	for _, n := range w.nodes {
 		for _, member := range s.Nodes {
 			if n.wiped && member.ID == n.id && member.State != shardmap.NodeRemoved {
-				leader.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(shardctrler.RemoveNode{Node: n.id}), func(multiraft.Result) {})
+				leader.host.ProposeUrgent(raft.ConfigGroup, ctrltest.EncodeCommand(ctrltest.RemoveNode{Node: n.id}), func(multiraft.Result) {})
 			}
 		}
 	}

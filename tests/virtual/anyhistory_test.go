@@ -20,7 +20,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/node"
-	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/ctrltest"
 )
 
 // The files anyhistory_*.go draw a cluster, and a history of orders and failures. They check four properties:
@@ -126,8 +126,7 @@ type refusalWatch struct {
 
 func (w refusalWatch) Handle(ctx context.Context, r slog.Record) error {
 	for a := range r.Attrs {
-		//lint:ignore SA1019 The type has no other name outside package shardctrler.
-		if err, ok := a.Value.Any().(error); ok && errors.As(err, new(*shardctrler.InvalidError)) {
+		if err, ok := a.Value.Any().(error); ok && errors.As(err, new(*ctrltest.InvalidError)) {
 			w.report(fmt.Errorf("%s: %w", r.Message, err))
 		}
 	}

@@ -118,7 +118,7 @@ func (s *Scaler) Prepare(ctx context.Context) error {
 func (s *Scaler) empty(ctx context.Context, others []*flotillav1.Node, m *flotillav1.ShardMap) error {
 	for _, n := range others {
 		if groups := groupsOn(m, n.Id); n.State == "down" && len(groups) > 0 {
-			return fmt.Errorf("node %s is down and still has replicas of groups %s: start it again, or run flotilla node remove %s if it is lost", n.Name, shardctrler.IDsText(groups), n.Name)
+			return fmt.Errorf("node %s is down and still has replicas of groups %s: start it again, or run flotilla node remove %s if it is lost", n.Name, phrase.IDs(groups), n.Name)
 		}
 	}
 	if err := s.Confirm(orderWithout(others)); err != nil {

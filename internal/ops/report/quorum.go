@@ -7,7 +7,6 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
 // QuorumAdvice says what to do about groups that have lost their majority. It returns "" if
@@ -20,7 +19,7 @@ func QuorumAdvice(s *flotillav1.ClusterStatus) string {
 	if len(lost) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("groups without quorum: %s. Start their nodes again. If these are lost for good, see flotilla group recover --help", shardctrler.IDsText(lost))
+	return fmt.Sprintf("groups without quorum: %s. Start their nodes again. If these are lost for good, see flotilla group recover --help", phrase.IDs(lost))
 }
 
 // GroupsWithoutQuorum returns the groups that have lost their majority.

@@ -8,7 +8,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 )
 
 // Keys and values are arbitrary bytes, and may contain line breaks or terminal escape codes. Lists, tables and
@@ -83,7 +83,7 @@ func groupsText(ids []uint64) string {
 	if len(ids) == 1 {
 		return fmt.Sprintf("group %d", ids[0])
 	}
-	return "groups " + strings.ReplaceAll(shardctrler.IDsText(ids), " ", ", ")
+	return "groups " + strings.ReplaceAll(phrase.IDs(ids), " ", ", ")
 }
 
 func groupsHave(ids []uint64) string {

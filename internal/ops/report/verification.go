@@ -11,7 +11,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
 // Loss describes damage that the cluster cannot repair, and how to recover from it.
@@ -84,7 +83,7 @@ func groupLosses(s *flotillav1.ClusterStatus) []Loss {
 
 // Text describes the loss and gives the advice. The caller prints Commands after it.
 func (l Loss) Text() string {
-	affected := "Shards " + strings.ReplaceAll(shardctrler.IDsText(l.Shards), " ", ", ") + " are affected"
+	affected := "Shards " + strings.ReplaceAll(phrase.IDs(l.Shards), " ", ", ") + " are affected"
 	switch len(l.Shards) {
 	case 0:
 		affected = "No shard is affected"

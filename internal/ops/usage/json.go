@@ -8,7 +8,6 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
-	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
 // Report is the JSON form of a report. usage.proto describes its fields.
@@ -77,7 +76,7 @@ func (g Gap) String() string {
 	case len(g.Groups) == 1:
 		text += fmt.Sprintf(" of group %d", g.Groups[0])
 	case len(g.Groups) > 1:
-		text += " of groups " + shardctrler.IDsText(g.Groups)
+		text += " of groups " + phrase.IDs(g.Groups)
 	}
 	return fmt.Sprintf("the figures lack %s: %s", text, report.Printable(g.Reason))
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/internal/storage/filecheck"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -145,7 +146,7 @@ func (r *Reporter) RecordLogRepair(path string) {
 func (r *Reporter) NoteLoss(loss *flotillav1.Loss) {
 	text := loss.Reason
 	if len(loss.Shards) > 0 {
-		text += fmt.Sprintf(" (shards: %s)", shardctrler.IDsText(loss.Shards))
+		text += fmt.Sprintf(" (shards: %s)", phrase.IDs(loss.Shards))
 	}
 	if r.journal.addUnlessRecent(Finding{Kind: shardctrler.FindingLost, Group: raft.GroupID(loss.Group), Text: text}) {
 		r.logger.Error("a group cannot be repaired, see flotilla status", "group", loss.Group, "reason", text)

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/storage/filecheck"
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
 // DamageWarnings names the groups whose replicas on this node are damaged.
@@ -19,7 +19,7 @@ func DamageWarnings(damaged []raft.ReplicaKey) []string {
 	if len(groups) == 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("it has damaged data that is not repaired yet (groups: %s)", shardctrler.IDsText(groups))}
+	return []string{fmt.Sprintf("it has damaged data that is not repaired yet (groups: %s)", phrase.IDs(groups))}
 }
 
 // FileWarnings reports files that the node cannot repair.

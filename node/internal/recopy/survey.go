@@ -11,11 +11,11 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/protocol/mapcodec"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
-	"github.com/flotilla-kv/flotilla/shardctrler"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -77,7 +77,7 @@ func (s *survey) run(ctx context.Context) error {
 			for _, start := range s.open {
 				groups = append(groups, uint64(start.replica.Group))
 			}
-			return fmt.Errorf("no running node has a whole replica (groups: %s); start the other nodes, and then this one", shardctrler.IDsText(groups))
+			return fmt.Errorf("no running node has a whole replica (groups: %s); start the other nodes, and then this one", phrase.IDs(groups))
 		}
 	}
 }

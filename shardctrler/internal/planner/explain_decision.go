@@ -131,7 +131,7 @@ func orderText(order []byte) string {
 	case topology.RemakeShard:
 		return fmt.Sprintf("shard remake %d", c.Shard)
 	case topology.RemakeShards:
-		return "shard remake " + topology.Clip(topology.IDsText(c.Shards))
+		return "shard remake " + topology.Clip(phrase.IDs(c.Shards))
 	case topology.Set:
 		policy, _ := topology.WithSetting(topology.Policy{}, c)
 		return fmt.Sprintf("settings set %s %s", c.Name, policy.Setting(c.Name))

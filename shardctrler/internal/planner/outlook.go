@@ -475,7 +475,7 @@ func idsSubject[T ~uint64](noun string, ids []T) phrase.Text {
 	case len(ids) == 1:
 		return phrase.New("%s %d", noun, ids[0])
 	case len(ids) > idsShownMax:
-		return phrase.New("%ss %s and %d more", noun, topology.IDsText(ids[:idsShownMax]), len(ids)-idsShownMax)
+		return phrase.New("%ss %s and %d more", noun, phrase.IDs(ids[:idsShownMax]), len(ids)-idsShownMax)
 	}
-	return phrase.New("%ss %s", noun, topology.IDsText(ids))
+	return phrase.New("%ss %s", noun, phrase.IDs(ids))
 }

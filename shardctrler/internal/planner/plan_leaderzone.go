@@ -3,6 +3,7 @@ package planner
 import (
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -121,6 +122,6 @@ func (z leaderZoneStep) warn() {
 		}
 	}
 	for _, why := range obstacles {
-		z.plan.warn("groups %s have no replica in the leader-zone %q, so they are led elsewhere: %s", topology.IDsText(groups[why]), z.zone, why)
+		z.plan.warn("groups %s have no replica in the leader-zone %q, so they are led elsewhere: %s", phrase.IDs(groups[why]), z.zone, why)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -46,7 +47,7 @@ func (p *planner) planReplicas() {
 	}
 	if len(p.groupsWithoutRoom) > 0 {
 		p.warn("groups %s lack replicas, because a disk would be more than %.0f %% full: add nodes, enlarge disks or delete data",
-			topology.IDsText(p.groupsWithoutRoom), 100*fillMax)
+			phrase.IDs(p.groupsWithoutRoom), 100*fillMax)
 	}
 	p.warnOfFullGroups()
 }

@@ -62,13 +62,6 @@ func CommitPlan(s *State, o Observed, planned []Operation) Commit {
 	return Commit{Operations: planned, Applied: s.Applied, Scene: packScene(s, o.withoutUnusedLoads(planned))}
 }
 
-// ReplayDecision is planner.Replay, which this package cannot import. Package shardctrler sets it for [Decision.Replay].
-var ReplayDecision func(*Decision) (difference string, err error)
-
-// Replay makes the decision again from the stored inputs. It describes how the result differs from the stored decision,
-// or returns "" if they are the same. It exists for the programs that reach it through package shardctrler.
-func (d *Decision) Replay() (difference string, err error) { return ReplayDecision(d) }
-
 // DigestOf hashes a state without its times, log indexes, event numbers and ended moves.
 func DigestOf(s *State) uint64 {
 	stripped := *s

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -57,7 +58,7 @@ func (d *draft) raiseLevel(c RaiseLevel) error {
 	if len(DataGroups(&d.State)) > 0 && len(d.Config().Owners) == 0 {
 		d.addConfig("the config group was recovered from before its first config: each shard belongs where it is", Owners(&d.State), nil)
 	}
-	d.addEvent("raise-level", "cluster", fmt.Sprintf("from feature level %d to %d, by %s; prepared nodes: %s", previousLevel, c.Level, c.By, IDsText(c.Nodes)))
+	d.addEvent("raise-level", "cluster", fmt.Sprintf("from feature level %d to %d, by %s; prepared nodes: %s", previousLevel, c.Level, c.By, phrase.IDs(c.Nodes)))
 	if reachesLevel9 {
 		c.Protection.applyTo(d)
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -17,7 +18,7 @@ func (BeginMoves) tag() byte                     { return tagBeginMoves }
 func (BeginMoves) onGroup() (raft.GroupID, bool) { return 0, false }
 
 func (b BeginMoves) String() string {
-	return fmt.Sprintf("beginning of the moves %s", IDsText(slices.Sorted(slices.Values(b.Moves))))
+	return fmt.Sprintf("beginning of the moves %s", phrase.IDs(slices.Sorted(slices.Values(b.Moves))))
 }
 
 // commit begins those of the moves that still wait. A move may have been cancelled since the plan was made.
@@ -55,7 +56,7 @@ func (YieldMoves) tag() byte                     { return tagYieldMoves }
 func (YieldMoves) onGroup() (raft.GroupID, bool) { return 0, false }
 
 func (y YieldMoves) String() string {
-	return fmt.Sprintf("cancellation of the moves %s", IDsText(slices.Sorted(slices.Values(y.Moves))))
+	return fmt.Sprintf("cancellation of the moves %s", phrase.IDs(slices.Sorted(slices.Values(y.Moves))))
 }
 
 // commit cancels those of the moves that have not ended since the plan was made.

@@ -23,7 +23,7 @@ type DrainNodes struct {
 func (DrainNodes) tag() byte { return tagDrainNodes }
 
 func (c DrainNodes) text() string {
-	text := "node drain " + Clip(IDsText(c.Nodes))
+	text := "node drain " + Clip(phrase.IDs(c.Nodes))
 	if c.Back {
 		return text + " --back"
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -44,11 +45,11 @@ func (MoveShards) tag() byte { return tagMoveShards }
 
 func (c MoveShards) text() string {
 	if to, isSame := c.target(); isSame && to == 0 {
-		return "shard unpin " + Clip(IDsText(c.shardIDs()))
+		return "shard unpin " + Clip(phrase.IDs(c.shardIDs()))
 	} else if isSame {
-		return fmt.Sprintf("shard move %s %d", Clip(IDsText(c.shardIDs())), to)
+		return fmt.Sprintf("shard move %s %d", Clip(phrase.IDs(c.shardIDs())), to)
 	}
-	return "shard move --file with the shards " + Clip(IDsText(c.shardIDs()))
+	return "shard move --file with the shards " + Clip(phrase.IDs(c.shardIDs()))
 }
 
 func (c MoveShards) shardIDs() []shardmap.ShardID {
@@ -70,7 +71,7 @@ func (c MoveShards) target() (raft.GroupID, bool) {
 
 // describe returns the subject and the reason for the event and the config of the order.
 func (c MoveShards) describe() (subject, reason string) {
-	subject, shards := "cluster", fmt.Sprintf("%d shards (%.200s)", len(c.Shards), IDsText(c.shardIDs()))
+	subject, shards := "cluster", fmt.Sprintf("%d shards (%.200s)", len(c.Shards), phrase.IDs(c.shardIDs()))
 	if len(c.Shards) == 1 {
 		subject = SubjectShard(c.Shards[0].Shard)
 		shards = subject

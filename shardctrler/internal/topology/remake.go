@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -122,7 +123,7 @@ func (d *draft) remakeShards(shards []shardmap.ShardID) error {
 		if len(remade) == 1 {
 			d.addEvent("remake-shard", SubjectShard(remade[0]), fmt.Sprintf("an operator has it begin without keys at group %d: nobody has them any more", to))
 		} else {
-			d.addEvent("remake-shard", SubjectGroup(to), fmt.Sprintf("an operator has %d lost shards recreated without keys: %s", len(remade), IDsText(remade)))
+			d.addEvent("remake-shard", SubjectGroup(to), fmt.Sprintf("an operator has %d lost shards recreated without keys: %s", len(remade), phrase.IDs(remade)))
 		}
 	}
 	return nil

@@ -12,26 +12,6 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// IDsText formats ascending IDs, and shortens three or more consecutive ones to first-last.
-func IDsText[T ~uint64](ids []T) string {
-	var parts []string
-	for i := 0; i < len(ids); {
-		j := i
-		for j+1 < len(ids) && ids[j+1] == ids[j]+1 {
-			j++
-		}
-		if j > i+1 {
-			parts = append(parts, fmt.Sprintf("%d-%d", ids[i], ids[j]))
-		} else {
-			for _, id := range ids[i : j+1] {
-				parts = append(parts, fmt.Sprint(uint64(id)))
-			}
-		}
-		i = j + 1
-	}
-	return strings.Join(parts, " ")
-}
-
 // SubjectNode returns the subject of the events about a node.
 func SubjectNode(id raft.NodeID) string { return fmt.Sprintf("node %d", id) }
 
@@ -47,12 +27,12 @@ func GroupsText(groups []Group) string {
 	for i := range groups {
 		ids[i] = groups[i].ID
 	}
-	return cmp.Or(IDsText(ids), "none")
+	return cmp.Or(phrase.IDs(ids), "none")
 }
 
 // otherTargetsText lists the groups that can take shards, except for the given group.
 func (s *State) otherTargetsText(except raft.GroupID) string {
-	return cmp.Or(IDsText(slices.DeleteFunc(ServingGroups(s), func(id raft.GroupID) bool { return id == except })), "none")
+	return cmp.Or(phrase.IDs(slices.DeleteFunc(ServingGroups(s), func(id raft.GroupID) bool { return id == except })), "none")
 }
 
 // MembersText lists members as replica@node. It is stored in events, so it must not

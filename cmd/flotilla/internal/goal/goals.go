@@ -9,7 +9,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
 // Goal is what an order should achieve.
@@ -65,7 +64,7 @@ func (g Goal) workFor(p Progress) work { return max(g.work, p.work) }
 func listText(noun string, ids []uint64) string {
 	const idsBytesMax = 120
 	ids = slices.Compact(slices.Sorted(slices.Values(ids)))
-	switch text := shardctrler.IDsText(ids); {
+	switch text := phrase.IDs(ids); {
 	case len(ids) == 1:
 		return noun + " " + text
 	case len(text) <= idsBytesMax:

@@ -13,7 +13,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
-	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
 // changeCluster sends a change, and prints the text that describe returns for the response. If r.DryRun is set,
@@ -194,4 +193,4 @@ its disk needs no removal: it takes its old name after replace-after.`,
 	return cli.AsOrder(g, remove, "all replicas of the node are on other nodes")
 }
 
-func idsText(ids []uint64) string { return cmp.Or(shardctrler.IDsText(ids), "-") }
+func idsText(ids []uint64) string { return cmp.Or(phrase.IDs(ids), "-") }

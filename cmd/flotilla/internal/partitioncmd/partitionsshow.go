@@ -16,7 +16,6 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/partitions"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
-	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
 // These limits keep the text of "partitions show" short, unless --all is given.
@@ -180,7 +179,7 @@ func partitionRows(list []partitions.Partition, isGrouped bool) [][]any {
 		ids[p] = append(ids[p], id)
 	}
 	return report.ConvertAll(groups, func(p partitions.Partition) []any {
-		ranges := strings.Fields(shardctrler.IDsText(ids[p]))
+		ranges := strings.Fields(phrase.IDs(ids[p]))
 		if len(ranges) > setRangesMax {
 			ranges = append(ranges[:setRangesMax], fmt.Sprintf("... (%d in all)", len(ids[p])))
 		}
