@@ -77,7 +77,7 @@ func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topolo
 		switch {
 		case err != nil:
 			return nil, topology.Invalidf("%v", err)
-		case rules == oldUser.Rules && !topology.MissingRightsOf(s).Users:
+		case rules == oldUser.Rules && !s.Access.Missing.Users:
 			return nil, nil
 		case !s.Has(protocol.Level7) && slices.ContainsFunc(strings.Split(rules, "\n"), access.IsLimitRule):
 			// Nodes of release 0.6.0 would take all rights from a user with such a rule.
@@ -114,7 +114,7 @@ func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topolo
 // missingRightsConcerns warns of the rights that a restore or a take-over has left out.
 func missingRightsConcerns(s *topology.State) []*flotillav1.Concern {
 	const dismissal = "If that is intended, run flotilla access dismiss"
-	missing := topology.MissingRightsOf(s)
+	missing := s.Access.Missing
 	var texts []string
 	if missing.Users {
 		texts = append(texts, "this cluster has the keys of another one, but did not get its users or passwords: set them with flotilla user set. "+

@@ -135,7 +135,7 @@ type copyList struct {
 }
 
 func newCopyList(s *topology.State, limit int) *copyList {
-	return &copyList{state: s, names: topology.NamesIn(s), limit: limit, stalledMoves: make(map[uint64]*flotillav1.QueuedCopy),
+	return &copyList{state: s, names: s.Names(), limit: limit, stalledMoves: make(map[uint64]*flotillav1.QueuedCopy),
 		perStage: make(map[flotillav1.QueuedCopy_Stage]int), isQueued: make(map[copyKey]bool), unplaced: make(map[raft.GroupID]int),
 		response: &flotillav1.ListCopiesResponse{Shards: new(flotillav1.CopyCounts), Replicas: new(flotillav1.CopyCounts),
 			ExpectedReplicas: make(map[uint64]uint64)}}

@@ -38,7 +38,7 @@ func eventsAfter(s *topology.State, afterID topology.EventID, limit int) []*flot
 	if limit <= 0 {
 		limit = len(s.Events)
 	}
-	names := topology.NamesIn(s)
+	names := s.Names()
 	var out []*flotillav1.Event
 	for _, e := range s.Events[max(0, len(s.Events)-limit):] {
 		if e.ID > afterID {
@@ -49,7 +49,7 @@ func eventsAfter(s *topology.State, afterID topology.EventID, limit int) []*flot
 }
 
 func eventToWire(e topology.Event, names phrase.Names) *flotillav1.Event {
-	deed := topology.DeedOf(&e)
+	deed := e.Deed()
 	w := &flotillav1.Event{
 		Id: uint64(e.ID), Time: topology.TimeText(e.Time), Kind: e.Kind, Subject: e.Subject, Name: names(storedtext.NodeOfSubject(e.Subject)),
 		Reason: strings.ToValidUTF8(showReason(e, names), "?"), Operation: uint64(e.Operation), Decision: uint64(e.Decision),
@@ -86,11 +86,11 @@ func (l *orderLog) write(s *topology.State, after topology.EventID) {
 	}
 	var lastDecision topology.DecisionID
 	for _, e := range s.Events[first:] {
-		if !topology.DeedOf(&e).IsOrder || e.Time < l.since || (e.Decision != 0 && e.Decision == lastDecision) {
+		if !e.Deed().IsOrder || e.Time < l.since || (e.Decision != 0 && e.Decision == lastDecision) {
 			continue
 		}
 		lastDecision = e.Decision
-		w := eventToWire(e, topology.NamesIn(s))
+		w := eventToWire(e, s.Names())
 		if storedtext.HasRules(e.Kind) {
 			w.Reason = strconv.Quote(w.Reason) // Support bundles omit what is quoted.
 		}

@@ -236,5 +236,5 @@ func (c *Controller) toStatus(err error) error {
 	if machine == nil {
 		return toStatus(err)
 	}
-	return toStatusWithNames(err, topology.NamesIn(machine.State()))
+	return toStatusWithNames(err, machine.State().Names())
 }

@@ -107,7 +107,7 @@ func observedLoad(s *topology.State, atLeader *flotillav1.GroupLoad, atFollowers
 			l.Reads -= local
 		}
 		if s.Has(protocol.Level7) {
-			topology.SetCost(&l, w.GetTimedUsPerS(), followerCosts[w.GetShard()])
+			l.SetCost(w.GetTimedUsPerS(), followerCosts[w.GetShard()])
 		}
 		loads = append(loads, l)
 	}

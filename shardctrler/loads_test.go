@@ -51,8 +51,8 @@ func TestThePlannerSeesTimesFromLevel7(t *testing.T) {
 		new(capacities).addTo(s, reports, &o)
 		load, node := topology.ShardLoad{Shard: 7, Reads: 4}, topology.ObservedNode{ID: 1, Cores: 2, MovesMax: planner.MovesPerNodeMax}
 		if level == protocol.Level7 {
-			topology.SetCost(&load, 1000, 520)
-			topology.SetBusy(&node, 500)
+			load.SetCost(1000, 520)
+			node.BusyMillicores = 500
 		}
 		if o.Groups[0].Loads[0] != load || !reflect.DeepEqual(o.Nodes[0], node) {
 			t.Errorf("at level %d the planner sees %+v, want %+v and %+v", level, o, load, node)
@@ -84,7 +84,7 @@ func TestThreeNodesShareTwoCores(t *testing.T) {
 		new(capacities).addTo(s, reports, o)
 		for i, want := range o.Nodes {
 			want.Cores = 1
-			topology.SetHostShare(&want, test.want[i])
+			want.HostShareMillicores = test.want[i]
 			if !reflect.DeepEqual(o.Nodes[i], want) {
 				t.Errorf("%s: got %+v, want %+v", name, o.Nodes[i], want)
 			}

@@ -18,7 +18,7 @@ func maintenanceFromWire(s *topology.State, observed topology.Observed, r *floti
 		return nil, err
 	}
 	if err := command.Check(s, observed); err != nil {
-		return nil, refusals.Status(codes.Aborted, topology.ShowError(err, topology.NamesIn(s)), refusals.Detail(refusals.Other))
+		return nil, refusals.Status(codes.Aborted, topology.ShowError(err, s.Names()), refusals.Detail(refusals.Other))
 	}
 	return command, nil
 }

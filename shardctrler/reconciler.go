@@ -169,7 +169,7 @@ func (r *Reconciler) Waits(s *topology.State, now time.Time) []string {
 
 func (r *Reconciler) listWaits(s *topology.State, now time.Time) (all []*flotillav1.Wait) {
 	// A response has the form of a stored reason, because the last one becomes the reason of an event.
-	names := topology.NamesIn(s)
+	names := s.Names()
 	for _, o := range s.Operations {
 		lastResponse := "sent"
 		if a := r.attempts[o.ID]; a != nil && a.lastResponse != "" {

@@ -25,7 +25,7 @@ type holdTimer struct {
 // no other.
 func (t *holdTimer) expire(in TurnInput, out *TurnOutput) {
 	now := in.Now.UnixMilli()
-	switch expiry := topology.NextExpiry(in.State); {
+	switch expiry := in.State.NextExpiry(); {
 	case expiry == 0:
 	case expiry <= now:
 		out.Commands = append(out.Commands, topology.ExpireHolds{Now: now})

@@ -297,7 +297,7 @@ func (l *reconcilerLoop) askReports(ctx context.Context, now time.Time, state *t
 		m := l.machine.Map()
 		reports := l.c.collectEach(ctx, m, func(node raft.NodeID) *flotillav1.GetNodeReportRequest {
 			request := &flotillav1.GetNodeReportRequest{CampaignsLast: new(planner.CampaignsLast(state, node))}
-			if topology.HasMember(configGroup, node) {
+			if configGroup.HasMember(node) {
 				request.IdleGoals = idleGoals
 			}
 			return request

@@ -15,7 +15,7 @@ func TestANewLeaderContinuesTheWaitAfterAnOutage(t *testing.T) {
 	for _, id := range []raft.NodeID{3, 4} {
 		r.apply(t, topology.Commit{Operations: []topology.Operation{{Body: topology.SetNodeState{Node: id, State: shardmap.NodeDown}}}})
 	}
-	n, _ := topology.NodeOf(r.state, 4)
+	n, _ := r.state.Node(4)
 	for downFor, want := range map[time.Duration]time.Duration{
 		-time.Hour:       topology.DownAfter,
 		40 * time.Minute: 40*time.Minute + topology.DownAfter,

@@ -41,7 +41,7 @@ func (r *Reconciler) stalledGoals(s *topology.State, known []*flotillav1.Concern
 	stalls := topology.Without(r.stalls.stalls, func(stall planner.Stall) bool {
 		return stall.Move != 0 && slices.ContainsFunc(known, func(c *flotillav1.Concern) bool { return c.Move == uint64(stall.Move) })
 	})
-	names := topology.NamesIn(s)
+	names := s.Names()
 	return concern.Stalled.Warnings(slices.Concat(r.refusals.warnings(names), planner.StallWarnings(stalls, names))...)
 }
 

@@ -63,7 +63,7 @@ func assumedLastHeard(s *topology.State, n topology.Node, now time.Time) time.Ti
 	if n.State != shardmap.NodeDown {
 		return now
 	}
-	isOutage := topology.TooManyDown(s)
+	isOutage := s.TooManyDown()
 	if !isOutage && !s.Has(protocol.Level6) {
 		return now
 	}
@@ -79,7 +79,7 @@ func assumedLastHeard(s *topology.State, n topology.Node, now time.Time) time.Ti
 	}
 	if isOutage {
 		recorded := topology.DownAfter + now.Sub(time.UnixMilli(n.Since))
-		silence = max(silence, min(recorded, topology.OutageWait(s.Policy)-topology.ReplaceAfter(s.Policy)))
+		silence = max(silence, min(recorded, s.Policy.OutageWait()-topology.ReplaceAfter(s.Policy)))
 	}
 	return now.Add(-silence)
 }

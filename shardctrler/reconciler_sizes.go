@@ -53,8 +53,8 @@ func (c *capacities) addTo(s *topology.State, reports []*flotillav1.NodeReport, 
 			n.Cores, n.Disk = max(1, h.cores/max(1, host.nodes)), h.disk
 			n.Millicores, n.MovesMax = h.millicores, h.movesMax
 			if s.Has(protocol.Level7) {
-				topology.SetBusy(n, h.busyMillicores)
-				topology.SetHostShare(n, host.shareOf(h))
+				n.BusyMillicores = h.busyMillicores
+				n.HostShareMillicores = host.shareOf(h)
 			}
 		}
 	}

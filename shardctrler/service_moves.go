@@ -86,7 +86,7 @@ func (c *Controller) ListMoves(ctx context.Context, r *flotillav1.ListMovesReque
 		}
 		moves := movesToWire(s, reports, r.Active)
 		if len(reports) > 0 {
-			addWaitReasons(moves, planner.Queue(s, c.observeReports(s, receivedReports(reports))), topology.NamesIn(s))
+			addWaitReasons(moves, planner.Queue(s, c.observeReports(s, receivedReports(reports))), s.Names())
 		}
 		return &flotillav1.ListMovesResponse{Moves: moves, Planned: uint64(s.MovesToPlan())}, nil
 	})

@@ -161,7 +161,7 @@ func dryRunResponse(ctx context.Context, s *topology.State, observed topology.Ob
 	if err != nil {
 		return nil, err
 	}
-	return &flotillav1.ChangeClusterResponse{Foresight: foresightToWire(forecast, topology.NamesIn(s))}, nil
+	return &flotillav1.ChangeClusterResponse{Foresight: foresightToWire(forecast, s.Names())}, nil
 }
 
 func foresightToWire(f planner.Foresight, namer phrase.Names) *flotillav1.Foresight {
@@ -202,7 +202,7 @@ func (c *Controller) Explain(ctx context.Context, r *flotillav1.ExplainRequest) 
 		if err != nil {
 			return nil, err
 		}
-		return explanationToWire(x, topology.NamesIn(s)), nil
+		return explanationToWire(x, s.Names()), nil
 	})
 }
 

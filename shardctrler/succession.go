@@ -80,9 +80,9 @@ func (a *applicants) addTo(o *flotillav1.Oversight, now time.Time) *flotillav1.O
 // explainNameTaken says why a new node must wait for its name, and for how long. The node prints each new text, so the
 // text has a fixed time instead of a countdown.
 func explainNameTaken(s *topology.State, taken *topology.NameTakenError, now time.Time) string {
-	holder, _ := topology.NodeOf(s, taken.Node)
+	holder, _ := s.Node(taken.Node)
 	lostAt, isDown := topology.LostAt(s, holder)
-	inMaintenance := topology.MaintenancesOf(s).Has(holder.ID)
+	inMaintenance := s.Maintenances.Has(holder.ID)
 	replaceAfter, until := topology.ReplaceAfter(s.Policy), topology.TimeText((lostAt+999)/1000*1000)
 	var wait string
 	switch {

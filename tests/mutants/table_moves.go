@@ -196,7 +196,7 @@ func moveMutants() []*mutant {
 			name:   "two-moves-of-a-shard-at-once",
 			breaks: "a shard has at most one move at a time",
 			changes: in("shardctrler/internal/topology/moves.go",
-				"if m, moving := MoveOf(&d.State, c.Shard); moving {", "if m, moving := MoveOf(&d.State, c.Shard); moving && m.Cancel {"),
+				"if m, moving := d.MoveOfShard(c.Shard); moving {", "if m, moving := d.MoveOfShard(c.Shard); moving && m.Cancel {"),
 			killers: by(topology, "TestOrderMove"),
 		},
 		{

@@ -19,19 +19,19 @@ func maintenanceMutants() []*mutant {
 		{
 			name:    "maintenance-overtaken-by-old-plan",
 			breaks:  "an outdated plan does not make a group depend on nodes in maintenance",
-			changes: in(topology+"/members.go", "return d.maintenances.CheckChange(g, members)", "return nil"),
+			changes: in(topology+"/members.go", "return d.Maintenances.CheckChange(g, members)", "return nil"),
 			killers: by("./"+planner, "TestMaintenanceRacesWithAChangeOfMembers"),
 		},
 		{
 			name:    "maintenance-does-not-delay-replacement",
 			breaks:  "a node in maintenance keeps its replicas while it is down",
-			changes: in(planner+"/plan_replicas.go", "case topology.MaintenancesOf(view.state).Has(id):", "case false:"),
+			changes: in(planner+"/plan_replicas.go", "case view.state.Maintenances.Has(id):", "case false:"),
 			killers: by("./"+planner, "TestMaintenanceMovesLeadersButNoData"),
 		},
 		{
 			name:    "a-lost-zone-is-never-repaired",
 			breaks:  "nodes are replaced in the end, even if more than a third of them are down",
-			changes: in(planner+"/outage.go", "		return topology.OutageWait(view.state.Policy)", "		return 1 << 62"),
+			changes: in(planner+"/outage.go", "		return view.state.Policy.OutageWait()", "		return 1 << 62"),
 			killers: by("./"+planner, "TestALostZoneIsRepairedLate"),
 		},
 		{

@@ -15,7 +15,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/nodename"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
-	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
 // Scaler scales a cluster down to the nodes Name-0 to Name-(KeepCount-1), as in a Kubernetes StatefulSet.

@@ -11,7 +11,7 @@ import (
 func AddGroupsCommand(s *topology.State, observed topology.Observed, n int, config shardmap.ConfigNum) (topology.Command, error) {
 	p := newPlanner(s, observed)
 	if want := int(s.Policy.Replicas); len(p.liveCandidates) < want {
-		if len(topology.MaintenancesOf(s)) > 0 {
+		if len(s.Maintenances) > 0 {
 			return nil, topology.Stalef("%s up and not in maintenance, and a group needs %d", phrase.Plural(len(p.liveCandidates), "node is", "nodes are"), want)
 		}
 		return nil, topology.Stalef("%s up, and a group needs %d: add nodes first", phrase.Plural(len(p.liveCandidates), "node is", "nodes are"), want)

@@ -63,7 +63,7 @@ func (f *busyFleet) demand() (nodes, groups []float64) {
 		groups[a.Group] += f.reads[shard] + f.writes[shard]
 		writes[a.Group] += f.writes[shard]
 	}
-	for _, g := range topology.DataGroups(f.state) {
+	for _, g := range f.state.DataGroups() {
 		nodes[f.leader(g.ID)] += (groups[g.ID] - writes[g.ID]) / max(1, groups[g.ID])
 		for _, m := range g.Members {
 			nodes[m.Node] += writes[g.ID] / max(1, groups[g.ID])
@@ -80,7 +80,7 @@ func (f *busyFleet) serve() {
 	nodes, groups := f.demand()
 	for i, n := range f.observed.Nodes {
 		f.observed.Nodes[i].MovesMax = MovesPerNodeMax
-		topology.SetBusy(&f.observed.Nodes[i], uint64(1000*min(1, nodes[n.ID])*float64(n.Cores)))
+		f.observed.Nodes[i].BusyMillicores = uint64(1000 * min(1, nodes[n.ID]) * float64(n.Cores))
 		if nodes[n.ID] > 0.9 {
 			f.nodeOverload += f.tick
 		}
@@ -105,7 +105,7 @@ func (f *busyFleet) observeAfter(elapsed time.Duration) topology.Observed {
 	o.Quiet = f.now - f.lastMoved
 	for i := range o.Groups {
 		g := &o.Groups[i]
-		earlier, known := topology.ObservedGroupOf(&f.last, g.ID)
+		earlier, known := f.last.Group(g.ID)
 		if known && earlier.Leader != g.Leader {
 			f.ledSince[g.ID] = f.now
 			f.transfers++

@@ -25,7 +25,7 @@ func TestADecisionIsKeptWithItsInputs(t *testing.T) {
 	w.loads[5] = topology.ShardLoad{Shard: 5, Writes: 9_000}
 	hotGroup := w.State.Shards[5].Group
 	relief := topology.Reassign{Config: w.State.Config().Num, Expected: topology.Expectation{Group: hotGroup, Weight: 9_000}}
-	targets := topology.Without(topology.ServingGroups(w.State), func(id raft.GroupID) bool { return id == hotGroup })
+	targets := topology.Without(w.State.ServingGroups(), func(id raft.GroupID) bool { return id == hotGroup })
 	for i, shard := range topology.Without(w.State.ShardsOf(hotGroup), func(s shardmap.ShardID) bool { return s == 5 }) {
 		relief.Shards = append(relief.Shards, topology.Reassigned{Shard: shard, To: targets[i%len(targets)]})
 	}

@@ -85,7 +85,7 @@ func CheckRoom(s *topology.State, o topology.Observed, order topology.Command) e
 	case topology.OrderMove:
 		return checkRoomForMove(s, o, c)
 	case topology.DrainNode:
-		if n, _ := topology.NodeOf(s, c.Node); c.Back || n.Drain {
+		if n, _ := s.Node(c.Node); c.Back || n.Drain {
 			return nil
 		}
 		subject = "the replicas of " + topology.SubjectNode(c.Node)
@@ -94,7 +94,7 @@ func CheckRoom(s *topology.State, o topology.Observed, order topology.Command) e
 	case topology.MoveReplica:
 		return checkRoomForReplica(c, s, o)
 	case topology.DrainNodes:
-		if rest, err := topology.WithoutFulfilled(c, s); err != nil || c.Back || len(rest.Nodes) == 0 {
+		if rest, err := c.WithoutFulfilled(s); err != nil || c.Back || len(rest.Nodes) == 0 {
 			return nil
 		}
 		subject = "the replicas of these nodes"
@@ -121,7 +121,7 @@ func CheckRoom(s *topology.State, o topology.Observed, order topology.Command) e
 }
 
 func checkRoomForMove(s *topology.State, o topology.Observed, c topology.OrderMove) error {
-	if topology.CheckOrderMove(s, c) != nil || s.Shards[c.Shard].Group == c.To {
+	if c.Check(s) != nil || s.Shards[c.Shard].Group == c.To {
 		return nil
 	}
 	l := layoutOf(s, atLevel(o, s))
@@ -130,7 +130,7 @@ func checkRoomForMove(s *topology.State, o topology.Observed, c topology.OrderMo
 
 // missingBytes places each replica that a group lacks as a plan would, and returns how many bytes do not fit.
 func (p *planner) missingBytes() (missing int64) {
-	for _, g := range topology.DataGroups(p.state) {
+	for _, g := range p.state.DataGroups() {
 		if g.Leaving {
 			continue
 		}

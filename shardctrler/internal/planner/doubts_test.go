@@ -38,7 +38,7 @@ func (w *rolledBackCluster) mustApply(c topology.Command) {
 func (w *rolledBackCluster) observe() topology.Observed {
 	var o topology.Observed
 	for _, n := range w.State.Nodes {
-		actualNode, _ := topology.NodeOf(w.actual, n.ID)
+		actualNode, _ := w.actual.Node(n.ID)
 		if actualNode.State == shardmap.NodeRemoved {
 			o.Nodes = append(o.Nodes, topology.ObservedNode{ID: n.ID, Silent: topology.DownAfter})
 		} else {
@@ -176,8 +176,8 @@ func TestAConfigGroupThatWentBack(t *testing.T) {
 					w.State.Operations, Plan(w.State, w.observe()), topology.MembershipCommands(w.State, w.observe()), w.State.Events[len(w.State.Events)-6:])
 			}
 			// An operator removes again the groups whose removal was lost.
-			for _, g := range topology.DataGroups(w.State) {
-				if _, exists := actual.Group(g.ID); !exists && !g.Leaving && len(w.State.Doubts) <= 1+len(topology.DataGroups(w.State))-len(topology.DataGroups(&actual)) {
+			for _, g := range w.State.DataGroups() {
+				if _, exists := actual.Group(g.ID); !exists && !g.Leaving && len(w.State.Doubts) <= 1+len(w.State.DataGroups())-len(actual.DataGroups()) {
 					w.Apply(topology.RemoveGroup{Group: g.ID})
 				}
 			}

@@ -75,14 +75,14 @@ func ExplainShard(s *topology.State, o topology.Observed, shard shardmap.ShardID
 	if uint64(shard) >= uint64(len(s.Shards)) {
 		return nil, topology.Invalidf("there is no shard %d: the shards are 0 to %d", shard, len(s.Shards)-1)
 	}
-	x := &Explanation{Subject: topology.SubjectShard(shard), names: topology.NamesIn(s)}
+	x := &Explanation{Subject: topology.SubjectShard(shard), names: s.Names()}
 	assignment := s.Shards[shard]
 	if len(s.Configs) == 0 {
 		x.addFact("no group serves it yet: groups are created when %s up", phrase.Plural(s.Policy.Replicas, "node is", "nodes are"))
 		return x, nil
 	}
 	config := s.Config()
-	config.Owners = topology.Owners(s)
+	config.Owners = s.Owners()
 	assignedGroup := config.Owners[shard]
 	assigningConfig, known := assignedSince(s, shard)
 	x.addFact("it is in group %d (generation %d)", assignment.Group, assignment.Generation)
@@ -96,7 +96,7 @@ func ExplainShard(s *topology.State, o topology.Observed, shard shardmap.ShardID
 	if pinned {
 		x.addFact("an operator pinned it to group %d: it stays there until it is unpinned or the group is removed", assignedGroup)
 	}
-	if m, moving := topology.MoveOf(s, shard); moving {
+	if m, moving := s.MoveOfShard(shard); moving {
 		x.addFact("move %d from group %d to group %d is under way (%v): %s", m.ID, m.From, m.To, m.State, storedtext.Reason(m.Reason))
 		if m.Stalled {
 			x.addFact("the move has made no progress for %v: see `flotilla move list` for what it waits for", topology.StalledAfter)
@@ -116,8 +116,8 @@ func ExplainShard(s *topology.State, o topology.Observed, shard shardmap.ShardID
 	for _, g := range config.Owners {
 		shardCounts[g]++
 	}
-	quota := topology.ShardQuotas(config.Owners, config.Pinned, topology.ServingGroups(s))
-	for _, g := range topology.DataGroups(s) {
+	quota := topology.ShardQuotas(config.Owners, config.Pinned, s.ServingGroups())
+	for _, g := range s.DataGroups() {
 		c := Candidate{ID: uint64(g.ID), Chosen: g.ID == assignedGroup}
 		n := shardCounts[g.ID]
 		switch {
@@ -151,7 +151,7 @@ func ExplainShard(s *topology.State, o topology.Observed, shard shardmap.ShardID
 // returns the oldest stored one and false.
 func assignedSince(s *topology.State, shard shardmap.ShardID) (since topology.Config, known bool) {
 	i := len(s.Configs) - 1
-	for i > 0 && topology.OwnerOf(&s.Configs[i-1], shard) == topology.OwnerOf(&s.Configs[i], shard) {
+	for i > 0 && s.Configs[i-1].Owner(shard) == s.Configs[i].Owner(shard) {
 		i--
 	}
 	return s.Configs[i], i > 0 || s.Configs[0].Num == 1
@@ -173,7 +173,7 @@ func (x *Explanation) addLoad(s *topology.State, p *planner, shard shardmap.Shar
 	x.addFact("its load is %s; the %s of group %d have %d together (1 is one operation or 4 KiB a second)", loadText(thisShard), phrase.Count(len(s.ShardsOf(observed.ID)), "shard"), observed.ID, groupLoad)
 	// The costs of shards are reported from level 7 on.
 	if s.Has(protocol.Level7) {
-		x.addFact("its requests use %s of a core", fmt.Sprintf("%.1f %%", 100*float64(topology.CostOf(thisShard))/topology.Core))
+		x.addFact("its requests use %s of a core", fmt.Sprintf("%.1f %%", 100*float64(thisShard.Cost())/topology.Core))
 	}
 }
 
@@ -182,14 +182,14 @@ func ExplainGroup(s *topology.State, o topology.Observed, id raft.GroupID) (*Exp
 	g, ok := s.Group(id)
 	if !ok {
 		if id != 0 && id <= s.LastGroup {
-			x := &Explanation{Subject: topology.SubjectGroup(id), names: topology.NamesIn(s)}
+			x := &Explanation{Subject: topology.SubjectGroup(id), names: s.Names()}
 			x.addFact("it was removed")
 			x.addEvents(s)
 			return x, nil
 		}
 		return nil, topology.Invalidf("there is no group %d; the groups are %s", id, topology.GroupsText(s.Groups))
 	}
-	x := &Explanation{Subject: topology.SubjectGroup(id), names: topology.NamesIn(s)}
+	x := &Explanation{Subject: topology.SubjectGroup(id), names: s.Names()}
 	p := newPlanner(s, o)
 	want := int(s.Policy.Replicas)
 	if id == raft.ConfigGroup {
@@ -214,7 +214,7 @@ func ExplainGroup(s *topology.State, o topology.Observed, id raft.GroupID) (*Exp
 	}
 	x.addGroupRelief(p, id)
 	x.addDamage(p, observed)
-	x.addPins(topology.PlacementOf(s, id))
+	x.addPins(s.Placement(id))
 	if op, pending := s.PendingFor(id); pending {
 		x.addFact("operation %d (%s) has been under way since %s: %s", op.ID, op.Body.Kind(), topology.TimeText(op.At), storedtext.Reason(op.Reason))
 	}
@@ -231,7 +231,7 @@ func ExplainGroup(s *topology.State, o topology.Observed, id raft.GroupID) (*Exp
 	}
 	replicasByZone := make(map[string]int)
 	for _, m := range g.Members {
-		n, _ := topology.NodeOf(s, m.Node)
+		n, _ := s.Node(m.Node)
 		replicasByZone[n.Zone]++
 	}
 	for _, n := range s.Nodes {
@@ -250,7 +250,7 @@ func (view *clusterView) explainNode(g topology.Group, n topology.Node, replicas
 	c := Candidate{ID: uint64(n.ID), Name: n.Name}
 	i := slices.IndexFunc(g.Members, func(m shardmap.Member) bool { return m.Node == n.ID })
 	c.Chosen = i >= 0
-	switch m, inMaintenance := topology.Find(topology.MaintenancesOf(view.state), n.ID); {
+	switch m, inMaintenance := topology.Find(view.state.Maintenances, n.ID); {
 	case n.State == shardmap.NodeDraining:
 		c.con("it is being drained")
 	case inMaintenance:
@@ -260,8 +260,8 @@ func (view *clusterView) explainNode(g topology.Group, n topology.Node, replicas
 	case !view.observedNode(n.ID).Alive:
 		c.con("it does not respond")
 	}
-	if r, onProbation := topology.ProbationOf(view.state, n.ID); onProbation {
-		c.con("it is %s", topology.ProbationText(r))
+	if r, onProbation := view.state.Probation(n.ID); onProbation {
+		c.con("it is %s", r.ProbationText())
 	}
 	if n.State == shardmap.NodeDown && view.tooManyDown && c.Chosen && view.keepsReplicas(n.ID) {
 		c.pro("%s", outageText(view.state, n.ID))
@@ -307,11 +307,11 @@ func (view *clusterView) explainNode(g topology.Group, n topology.Node, replicas
 // ExplainNode says which replicas and leaderships a node has, and why not more or
 // fewer.
 func ExplainNode(s *topology.State, o topology.Observed, id raft.NodeID) (*Explanation, error) {
-	n, ok := topology.NodeOf(s, id)
+	n, ok := s.Node(id)
 	if !ok {
 		return nil, topology.Invalidf("there is no node %d", phrase.Node(id))
 	}
-	x := &Explanation{Subject: topology.SubjectNode(id), names: topology.NamesIn(s)}
+	x := &Explanation{Subject: topology.SubjectNode(id), names: s.Names()}
 	p := newPlanner(s, o)
 	zone := ""
 	if n.Zone != "" {
@@ -348,7 +348,7 @@ func ExplainNode(s *topology.State, o topology.Observed, id raft.NodeID) (*Expla
 		x.addFact("it is being drained: each replica leaves when one on another node has caught up")
 	case n.State == shardmap.NodeDraining:
 		x.addFact("it is drained: you can stop it, and remove it with `flotilla node remove %s`", n.Name)
-	case topology.MaintenancesOf(s).Has(id) && !n.Drain:
+	case s.Maintenances.Has(id) && !n.Drain:
 	case n.State == shardmap.NodeDown && p.tooManyDown && p.keepsReplicas(id) && len(replicaGroups) > 0:
 		x.addFact("it is down; %s", outageText(s, id))
 		x.addFact("if it is lost for good, `flotilla node remove %s` ends the wait", n.Name)
@@ -359,7 +359,7 @@ func ExplainNode(s *topology.State, o topology.Observed, id raft.NodeID) (*Expla
 	}
 	for _, candidate := range p.liveCandidates {
 		c := Candidate{ID: uint64(candidate.ID), Chosen: candidate.ID == id}
-		other, _ := topology.NodeOf(s, candidate.ID)
+		other, _ := s.Node(candidate.ID)
 		c.Name = other.Name
 		c.pro("it has %s, not counting the config group", p.holdingsText(candidate.ID))
 		x.Candidates = append(x.Candidates, c)

@@ -102,7 +102,7 @@ func (c *explainCheck) checkShard(id shardmap.ShardID, assignment shardmap.Assig
 	if len(c.state.Configs) == 0 {
 		return
 	}
-	assigned := topology.Owners(c.state)[id]
+	assigned := c.state.Owners()[id]
 	chosen := slices.IndexFunc(x.Candidates, func(c Candidate) bool { return c.Chosen })
 	if chosen < 0 || raft.GroupID(x.Candidates[chosen].ID) != assigned {
 		c.fail("shard %d is assigned at group %d: %+v", id, assigned, x.Candidates)
@@ -120,7 +120,7 @@ func (c *explainCheck) checkShard(id shardmap.ShardID, assignment shardmap.Assig
 // lastReassignment returns the last stored config that assigned the shard to a different group, or nil.
 func (c *explainCheck) lastReassignment(id shardmap.ShardID) (reassigning *topology.Config) {
 	for i, config := range c.state.Configs {
-		if i > 0 && topology.OwnerOf(&config, id) != topology.OwnerOf(&c.state.Configs[i-1], id) {
+		if i > 0 && config.Owner(id) != c.state.Configs[i-1].Owner(id) {
 			reassigning = &c.state.Configs[i]
 		}
 	}

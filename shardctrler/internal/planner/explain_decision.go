@@ -37,7 +37,7 @@ func ExplainDecision(s *topology.State, id topology.DecisionID) (*Explanation, e
 	case !known:
 		return nil, topology.Invalidf("there is no decision %d; the stored ones are %s", id, storedDecisionsText(s))
 	}
-	x := &Explanation{Subject: fmt.Sprintf("decision %d", id), names: topology.NamesIn(s)}
+	x := &Explanation{Subject: fmt.Sprintf("decision %d", id), names: s.Names()}
 	if d.Order != nil {
 		x.addFact("an operator ordered at %s: %s", topology.TimeText(d.Time), orderText(d.Order))
 	} else {
@@ -133,7 +133,7 @@ func orderText(order []byte) string {
 	case topology.RemakeShards:
 		return "shard remake " + topology.Clip(phrase.IDs(c.Shards))
 	case topology.Set:
-		policy, _ := topology.WithSetting(topology.Policy{}, c)
+		policy, _ := (topology.Policy{}).With(c)
 		return fmt.Sprintf("settings set %s %s", c.Name, policy.Setting(c.Name))
 	case topology.RaiseLevel:
 		return "upgrade finish"
@@ -222,7 +222,7 @@ func endText(s *topology.State, o topology.Operation, id topology.OperationID) s
 		outcome = "not done"
 	}
 	reason := storedtext.Reason(storedtext.WithoutOperation(s.Events[i].Reason, uint64(id)))
-	return topology.NamesIn(s).Sprintf("%s at %s (%s)", outcome, topology.TimeText(s.Events[i].Time), reason)
+	return s.Names().Sprintf("%s at %s (%s)", outcome, topology.TimeText(s.Events[i].Time), reason)
 }
 
 func moveText(m topology.Move) string {
@@ -272,7 +272,7 @@ func (x *Explanation) addEffect(s *topology.State, inputs topology.Scene, d *top
 		}
 	}
 	stateAfter, _ := topology.Apply(inputs.State, inputs.State.Applied+1, d.Time, []topology.Command{order})
-	oldOwners, newOwners := topology.Owners(inputs.State), topology.Owners(stateAfter)
+	oldOwners, newOwners := inputs.State.Owners(), stateAfter.Owners()
 	targets := make(map[shardmap.ShardID]raft.GroupID)
 	for i := range oldOwners {
 		if oldOwners[i] != newOwners[i] {
@@ -381,11 +381,11 @@ func (x *Explanation) addParts(inputs topology.Scene, d *topology.Decision) {
 
 // explainReassigned says why the balancing of loads chose a group for a shard.
 func explainReassigned(state *topology.State, o topology.Observed, moved topology.Reassigned, reason string) *Explanation {
-	x := &Explanation{Subject: topology.SubjectShard(moved.Shard), names: topology.NamesIn(state)}
+	x := &Explanation{Subject: topology.SubjectShard(moved.Shard), names: state.Names()}
 	p, from := newPlanner(state, o), state.Shards[moved.Shard].Group
 	x.addFact("it was assigned from group %d to group %d: %s", from, moved.To, storedtext.Reason(reason))
 	x.addLoad(state, p, moved.Shard)
-	for _, g := range topology.DataGroups(state) {
+	for _, g := range state.DataGroups() {
 		c := Candidate{ID: uint64(g.ID), Chosen: g.ID == moved.To}
 		observed, _ := p.observedGroup(g.ID)
 		switch load := servedLoad(state, observed); {

@@ -13,7 +13,7 @@ const TransferHold = 30 * time.Second
 // CopyLeaderHolds copies the field Hold of each group from the reconciler's observation. Reports do not show it.
 func CopyLeaderHolds(o *topology.Observed, from topology.Observed) {
 	for i := range o.Groups {
-		g, _ := topology.ObservedGroupOf(&from, o.Groups[i].ID)
+		g, _ := from.Group(o.Groups[i].ID)
 		o.Groups[i].Hold = g.Hold
 	}
 }
@@ -22,8 +22,8 @@ func CopyLeaderHolds(o *topology.Observed, from topology.Observed) {
 // with those that last longest.
 func (view *clusterView) takeoverText(g topology.Group, observed topology.ObservedGroup) string {
 	s, to := view.state, g.Preferred
-	n, _ := topology.NodeOf(s, to)
-	switch m, inMaintenance := topology.Find(topology.MaintenancesOf(s), to); {
+	n, _ := s.Node(to)
+	switch m, inMaintenance := topology.Find(s.Maintenances, to); {
 	case view.shouldTransfer(g, observed, to):
 		return "and can take over now"
 	case inMaintenance:

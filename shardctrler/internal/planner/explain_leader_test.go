@@ -44,8 +44,8 @@ func TestExplainTheCPUOfAShard(t *testing.T) {
 	g := &o.Groups[1]
 	shards := f.state.ShardsOf(g.ID)
 	g.Measured, g.Loads = time.Minute, []topology.ShardLoad{{Shard: shards[0]}, {Shard: shards[1]}}
-	topology.SetCost(&g.Loads[0], 123_000, 0)
-	topology.SetCost(&g.Loads[1], 400_000, 0)
+	g.Loads[0].SetCost(123_000, 0)
+	g.Loads[1].SetCost(400_000, 0)
 	x, err := ExplainShard(f.state, o, shards[0])
 	wantFact(t, x, err, "its requests use 12.3 % of a core")
 }

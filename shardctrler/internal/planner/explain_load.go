@@ -25,7 +25,7 @@ func (x *Explanation) addGroupRelief(p *planner, id raft.GroupID) {
 // addNodeRelief is like addGroupRelief, for a node.
 func (x *Explanation) addNodeRelief(p *planner, id raft.NodeID) {
 	if p.loads != nil && p.isLive(id) {
-		measured := topology.ProcessorsOf(p.observedNode(id)).Utilization()
+		measured := p.observedNode(id).Processors().Utilization()
 		x.addFact("node %d uses %s of its processors: %s", phrase.Node(id), percentText(measured), p.reliefText(p.loads.node(id).bottleneck()))
 	}
 }

@@ -117,7 +117,7 @@ func (f *fleet) dataBytes() (bytes int64) {
 func (f *fleet) silence(d time.Duration, selected func(topology.Node) bool) {
 	for i := range f.observed.Nodes {
 		observed := &f.observed.Nodes[i]
-		if n, _ := topology.NodeOf(f.state, observed.ID); selected(n) {
+		if n, _ := f.state.Node(observed.ID); selected(n) {
 			observed.Alive, observed.Ready, observed.Silent = d == 0, d == 0, d
 		}
 	}
@@ -231,7 +231,7 @@ func (f *fleet) settleAndCountCopies() float64 {
 // ledBytes returns the size of the groups that each node should lead.
 func (f *fleet) ledBytes() map[raft.NodeID]int64 {
 	groups, led := f.groupBytes(), make(map[raft.NodeID]int64)
-	for _, g := range topology.DataGroups(f.state) {
+	for _, g := range f.state.DataGroups() {
 		led[g.Preferred] += groups[g.ID]
 	}
 	return led
@@ -271,7 +271,7 @@ func (f *fleet) checkEvenWithin(limit float64, when string) {
 	}
 	if stored > limit || led > unevenMax {
 		f.t.Errorf("%s: with %d groups, stored bytes differ by %.0f %% from the mean, and led bytes by %.0f %%",
-			when, len(topology.DataGroups(f.state)), 100*stored, 100*led)
+			when, len(f.state.DataGroups()), 100*stored, 100*led)
 	}
 	f.checkZones(when)
 }
@@ -282,7 +282,7 @@ func (f *fleet) checkZones(when string) {
 	for _, g := range f.state.Groups {
 		zones := make(map[string]int)
 		for _, m := range g.Members {
-			n, _ := topology.NodeOf(f.state, m.Node)
+			n, _ := f.state.Node(m.Node)
 			zones[n.Zone]++
 			if 2*zones[n.Zone] >= len(g.Members) || m.Learner || n.State != shardmap.NodeUp {
 				f.t.Fatalf("%s: group %d has the members %s, with %d in zone %s; want only voters that are up, and a minority in each zone",

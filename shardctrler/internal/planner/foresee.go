@@ -38,7 +38,7 @@ func newDryRun(s *topology.State, o topology.Observed) *dryRun {
 		f.loads = append(f.loads, topology.ServedShardLoads(s.Shards, g.ID, g.Loads)...)
 	}
 	slices.SortFunc(f.loads, func(a, b topology.ShardLoad) int { return cmp.Compare(a.Shard, b.Shard) })
-	topology.CopyShedAt(&f.observed, o)
+	f.observed.Strains.ShedAt = o.Strains.ShedAt
 	f.storedAtStart = f.storedBytes()
 	return f
 }

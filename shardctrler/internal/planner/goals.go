@@ -83,14 +83,14 @@ func UnmetGoals(s *topology.State, o topology.Observed, now time.Time) []Goal {
 		if !m.Damaged {
 			return false
 		}
-		n, _ := topology.NodeOf(s, m.Node)
+		n, _ := s.Node(m.Node)
 		return n.State != shardmap.NodeDown
 	}
 	for _, g := range s.Groups {
 		add := func(kind GoalKind, work string) {
 			goals = append(goals, Goal{GoalKey: GoalKey{kind, uint64(g.ID)}, Group: g.ID, work: work, distance: 1})
 		}
-		if observed, _ := topology.ObservedGroupOf(&o, g.ID); slices.ContainsFunc(observed.Members, isRepairable) {
+		if observed, _ := o.Group(g.ID); slices.ContainsFunc(observed.Members, isRepairable) {
 			add(GoalIntact, "the repair of damage in")
 		}
 		switch {
@@ -112,8 +112,8 @@ func UnmetGoals(s *topology.State, o topology.Observed, now time.Time) []Goal {
 
 // shardGoals omits lost shards, which wait for an operator and have their own warning.
 func shardGoals(s *topology.State) (goals []Goal) {
-	moving, missing := s.MovingShards(), topology.MissingShards(s)
-	for i, owner := range topology.Owners(s) {
+	moving, missing := s.MovingShards(), s.MissingShards()
+	for i, owner := range s.Owners() {
 		shard, server := shardmap.ShardID(i), s.Shards[i].Group
 		m, isMoving := moving[shard]
 		if isInPlace := server == owner && !isMoving; isInPlace || server == 0 || missing[shard] {
@@ -151,7 +151,7 @@ func lostNodes(s *topology.State, o topology.Observed, now time.Time) map[raft.N
 	lost := make(map[raft.NodeID]bool)
 	for _, n := range s.Nodes {
 		silence := max(observedNodeOf(&o, n.ID).Silent, now.Sub(time.UnixMilli(n.Since)))
-		isOverdue := n.State == shardmap.NodeDown && silence >= topology.ReplaceAfter(s.Policy) && !topology.MaintenancesOf(s).Has(n.ID)
+		isOverdue := n.State == shardmap.NodeDown && silence >= topology.ReplaceAfter(s.Policy) && !s.Maintenances.Has(n.ID)
 		if isOverdue || n.State == shardmap.NodeRemoved {
 			lost[n.ID] = true
 		}
@@ -168,7 +168,7 @@ func replicasGoal(s *topology.State, g topology.Group, lost map[raft.NodeID]bool
 			continue
 		}
 		voters++
-		switch n, _ := topology.NodeOf(s, m.Node); {
+		switch n, _ := s.Node(m.Node); {
 		case lost[n.ID] && (g.ID != raft.ConfigGroup || n.State == shardmap.NodeRemoved || hasFreeNode(s, g)):
 			// The config group may have a voter on every node. One that is down then stays.
 			goal.Lost = append(goal.Lost, n.ID)
@@ -185,7 +185,7 @@ func replicasGoal(s *topology.State, g topology.Group, lost map[raft.NodeID]bool
 	}
 	staying := voters - leaving
 	goal.distance = uint64(leaving + max(want-staying, staying-want))
-	_, isOrdered := topology.PlacementOf(s, g.ID).Pending()
+	_, isOrdered := s.Placement(g.ID).Pending()
 	if isOrdered {
 		goal.distance++
 	}
@@ -206,7 +206,7 @@ func replicasGoal(s *topology.State, g topology.Group, lost map[raft.NodeID]bool
 }
 
 func hasFreeNode(s *topology.State, g topology.Group) bool {
-	return slices.ContainsFunc(s.Nodes, func(n topology.Node) bool { return n.State == shardmap.NodeUp && !topology.HasMember(g, n.ID) })
+	return slices.ContainsFunc(s.Nodes, func(n topology.Node) bool { return n.State == shardmap.NodeUp && !g.HasMember(n.ID) })
 }
 
 // positionOfVoters returns a number that changes whenever the voters of a group do.
@@ -228,7 +228,7 @@ func (goal Goal) wasReached(s *topology.State, o topology.Observed) bool {
 		g, _ := s.Group(goal.Group)
 		return positionOfVoters(g) != goal.position
 	case GoalIntact:
-		_, hasReported := topology.ObservedGroupOf(&o, goal.Group)
+		_, hasReported := o.Group(goal.Group)
 		return hasReported
 	}
 	return true

@@ -34,7 +34,7 @@ func TestAGroupThatShrinksKeepsTheNodeThatHasJustReturned(t *testing.T) {
 		w.restart(returning)
 		w.mustOrder(topology.Set{Name: topology.SettingReplicas, Number: 3})
 		w.runWhileBusy()
-		if g, _ := w.state.Group(2); len(g.Members) != 3 || !topology.HasMember(g, returning) {
+		if g, _ := w.state.Group(2); len(g.Members) != 3 || !g.HasMember(returning) {
 			t.Errorf("the members are %s, want three with node %d", topology.MembersText(g.Members), returning)
 		}
 	}
@@ -60,7 +60,7 @@ func TestADrainEndsAlthoughMoreReplicasAreCancelled(t *testing.T) {
 	for range 100 {
 		w.step(worldStep)
 	}
-	if g, _ := w.state.Group(2); topology.HasMember(g, drained) {
+	if g, _ := w.state.Group(2); g.HasMember(drained) {
 		t.Errorf("the members are %s, want none on node %d", topology.MembersText(g.Members), drained)
 	}
 }
@@ -129,7 +129,7 @@ func TestAGrowthIsTakenBackAlthoughItsNodeGotNoReplica(t *testing.T) {
 	w.stepUntilShardsMove()
 	w.mustOrder(topology.DrainNode{Node: 9})
 	w.mustReachGoals()
-	if groups := len(topology.ServingGroups(w.state)); groups != 8 {
+	if groups := len(w.state.ServingGroups()); groups != 8 {
 		t.Errorf("there are %d groups, want the former 8", groups)
 	}
 }
@@ -142,10 +142,10 @@ func TestGroupsThatAreBeingRemovedAreKeptBeforeNewOnesAreAdded(t *testing.T) {
 	w.rest()
 	w.mustOrder(topology.DrainNodes{Nodes: []raft.NodeID{4, 5}})
 	w.stepUntilShardsMove()
-	for steps := 0; len(topology.DataGroups(w.state)) == 10 && steps < worldStepsMax; steps++ {
+	for steps := 0; len(w.state.DataGroups()) == 10 && steps < worldStepsMax; steps++ {
 		w.step(worldStep)
 	}
-	left, last := len(topology.DataGroups(w.state)), w.state.LastGroup
+	left, last := len(w.state.DataGroups()), w.state.LastGroup
 	w.mustOrder(topology.DrainNodes{Nodes: []raft.NodeID{4, 5}, Back: true})
 	w.mustReachGoals()
 	if added := int(w.state.LastGroup - last); left <= 6 || added != 10-left {

@@ -19,7 +19,7 @@ func TestTakingBackInAnyWorld(t *testing.T) {
 			w := drawWorld(t.Fatalf, seed)
 			_ = w.order(topology.RaiseLevel{Level: protocol.Level8, Nodes: w.allNodes()})
 			w.finish()
-			if p := newPlanner(w.state, w.observe()); w.state.Policy.AutoGroups && p.demand().outgrowsShards() && len(topology.ServingGroups(w.state)) < len(w.state.Shards) {
+			if p := newPlanner(w.state, w.observe()); w.state.Policy.AutoGroups && p.demand().outgrowsShards() && len(w.state.ServingGroups()) < len(w.state.Shards) {
 				return // Each shard gets its own group as soon as the disks have room, whichever order follows.
 			}
 			w.rng = rand.New(rand.NewPCG(seed, 4))
@@ -50,7 +50,7 @@ func (w *wideWorld) checkTakeBack() {
 	if !w.takeBack(next) {
 		return
 	}
-	if _, isRemoval := next.order.(topology.RemoveGroup); isRemoval && len(topology.ServingGroups(w.state)) < len(topology.ServingGroups(before)) {
+	if _, isRemoval := next.order.(topology.RemoveGroup); isRemoval && len(w.state.ServingGroups()) < len(before.ServingGroups()) {
 		// The group is gone already, so a new one takes its place.
 		add, _ := AddGroupsCommand(w.state, w.observe(), 1, 0)
 		w.mustOrder(add)
@@ -77,7 +77,7 @@ func (w *wideWorld) checkTakeBack() {
 // bytesOfEvening returns the price of an order that has just added groups. It also gives the old groups equally many
 // shards. Those move there and back, as the manual says.
 func (w *wideWorld) bytesOfEvening(lastOld raft.GroupID) (bytes int64) {
-	for shard, owner := range topology.Owners(w.state) {
+	for shard, owner := range w.state.Owners() {
 		if owner <= lastOld && owner != w.state.Shards[shard].Group {
 			bytes += 2 * w.shardBytes[shard] * int64(w.state.Policy.Replicas)
 		}

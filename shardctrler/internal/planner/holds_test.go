@@ -74,7 +74,7 @@ func TestBalancingOffWithdrawsMovesThatHaveNotBegun(t *testing.T) {
 
 	f.mustOrder(topology.Set{Name: topology.SettingBalancing, Number: 1})
 	f.settle()
-	for _, id := range topology.ServingGroups(f.state) {
+	for _, id := range f.state.ServingGroups() {
 		if len(f.state.ShardsOf(id)) == 0 {
 			t.Errorf("group %d stays empty with balancing on", id)
 		}

@@ -145,7 +145,7 @@ func (l *layout) bytesOf(id raft.GroupID) int64 {
 
 func (l *layout) addShards(s *topology.State) {
 	routes := make(map[[2]raft.GroupID]*route)
-	for i, owner := range topology.Owners(s) {
+	for i, owner := range s.Owners() {
 		shard, current := shardmap.ShardID(i), s.Shards[i].Group
 		bytes, from := l.sizes.bytes[i], l.groupUse(current)
 		to := from
@@ -170,7 +170,7 @@ func (l *layout) addShards(s *topology.State) {
 }
 
 func (l *layout) addReplicas(s *topology.State) {
-	serving, totalWeight := topology.ServingGroups(s), 0.0
+	serving, totalWeight := s.ServingGroups(), 0.0
 	for _, id := range serving {
 		totalWeight += l.groupUse(id).weight
 	}
@@ -239,11 +239,11 @@ const sameSizeTolerance = 0.05
 func (l *layout) addDisks(s *topology.State, o topology.Observed) {
 	var capacities []int64
 	for _, observed := range o.Nodes {
-		if n, _ := topology.NodeOf(s, observed.ID); n.State == shardmap.NodeRemoved {
+		if n, _ := s.Node(observed.ID); n.State == shardmap.NodeRemoved {
 			continue
 		}
 		n := l.nodeUse(observed.ID)
-		n.cores = topology.CoresOf(observed)
+		n.cores = observed.UsableCores()
 		n.measure(observed.Disk)
 		if n.capacity > 0 {
 			capacities = append(capacities, n.capacity)

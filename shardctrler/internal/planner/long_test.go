@@ -90,7 +90,7 @@ func TestLongTheDefaultShardsReach150Nodes(t *testing.T) {
 		f.settle()
 		largest = slices.Max(slices.Collect(maps.Values(f.groupBytes())))
 		t.Logf("%d nodes: %d groups of up to %d GiB; stored within %.0f %%, led within %.0f %%; copied %.2f times", nodes,
-			len(topology.DataGroups(f.state)), largest/gb, 100*f.largestDeviation(f.storedBytes()), 100*f.largestDeviation(f.ledBytes()), copies)
+			len(f.state.DataGroups()), largest/gb, 100*f.largestDeviation(f.storedBytes()), 100*f.largestDeviation(f.ledBytes()), copies)
 	}
 	f.checkEven("at the end")
 	if largest > bytesPerGroup || len(f.notes.Advice)+len(f.notes.Warnings) > 0 {

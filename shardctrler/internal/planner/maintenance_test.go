@@ -105,8 +105,8 @@ func TestMaintenanceEndsWhileTheNodeIsDown(t *testing.T) {
 	f.advance(-10 * time.Hour) // The clocks were ahead.
 	end := f.state.Time + (2 * time.Hour).Milliseconds()
 	f.mustOrder(topology.ExpireHolds{Now: end - 1})
-	if copies := f.settleAndCountCopies(); copies > 0 || topology.NextExpiry(f.state) != end || f.state.Absences()[0].ReplacedAt != end {
-		t.Fatalf("got %.2f copies, the expiry %d and %+v; want nothing before %d", copies, topology.NextExpiry(f.state), f.state.Absences(), end)
+	if copies := f.settleAndCountCopies(); copies > 0 || f.state.NextExpiry() != end || f.state.Absences()[0].ReplacedAt != end {
+		t.Fatalf("got %.2f copies, the expiry %d and %+v; want nothing before %d", copies, f.state.NextExpiry(), f.state.Absences(), end)
 	}
 	if forecast, err := Foresee(t.Context().Err, f.state, f.observe(), WhatIf{Lose: []raft.NodeID{1}}); err != nil || forecast.Copied == 0 {
 		t.Errorf("the forecast of its loss copies nothing: %v", err)
@@ -114,7 +114,7 @@ func TestMaintenanceEndsWhileTheNodeIsDown(t *testing.T) {
 	before := f.state
 	for _, c := range []topology.Command{topology.RemoveNode{Node: 1}, topology.ExpireHolds{Now: end}} {
 		f.state = before
-		if f.mustOrder(c); topology.NextExpiry(f.state) != 0 {
+		if f.mustOrder(c); f.state.NextExpiry() != 0 {
 			t.Errorf("the maintenance outlasts %+v", c)
 		}
 	}
@@ -129,7 +129,7 @@ func TestMaintenanceDelaysNoOtherRepair(t *testing.T) {
 	replicas := topology.ReplicasAt(f.state, 1)
 	f.mustOrder(maintain(1))
 	// After OutageWait, node 2 would be replaced even if too many nodes were down.
-	f.silence(topology.OutageWait(f.state.Policy)/2, func(n topology.Node) bool { return n.ID <= 2 })
+	f.silence(f.state.Policy.OutageWait()/2, func(n topology.Node) bool { return n.ID <= 2 })
 	if f.settleAndCountCopies() == 0 || topology.ReplicasAt(f.state, 1) != replicas {
 		t.Errorf("the groups are %v; want node 2 replaced, but not node 1", f.state.Groups)
 	}
@@ -162,7 +162,7 @@ func TestAConfigGroupOfFiveWaitsForATargetInMaintenance(t *testing.T) {
 	f.mustOrder(maintain(6))
 	f.mustOrder(topology.DrainNode{Node: 1})
 	f.settle()
-	if g := f.state.Groups[0]; len(g.Members) != 5 || !topology.HasMember(g, 1) {
+	if g := f.state.Groups[0]; len(g.Members) != 5 || !g.HasMember(1) {
 		t.Errorf("the config group has %v, want its 5 members to wait where they were", g.Members)
 	}
 }
@@ -188,7 +188,7 @@ func TestMaintenanceAllowsARecovery(t *testing.T) {
 	g := f.state.Groups[1]
 	last := g.Members[0]
 	f.mustOrder(maintain(last.Node))
-	f.silence(time.Hour, func(n topology.Node) bool { return topology.HasMember(g, n.ID) && n.ID != last.Node })
+	f.silence(time.Hour, func(n topology.Node) bool { return g.HasMember(n.ID) && n.ID != last.Node })
 	f.settle()
 	f.mustOrder(topology.RecoverGroup{Group: g.ID, Node: last.Node, Replica: last.Replica})
 	f.settle()
@@ -254,8 +254,8 @@ func drawOrderBesideMaintenance(f *fleet, random *rand.Rand) topology.Command {
 func checkMaintenanceIsMinority(f *fleet, seed uint64) {
 	for _, g := range f.state.Groups {
 		voters := topology.Without(g.Members, func(m shardmap.Member) bool { return m.Learner })
-		if 2*len(topology.Without(voters, topology.MaintenancesOf(f.state).HasMember)) <= len(voters) {
-			f.t.Fatalf("seed %d: group %d has %s, and %v are in maintenance", seed, g.ID, topology.MembersText(g.Members), topology.MaintenancesOf(f.state))
+		if 2*len(topology.Without(voters, f.state.Maintenances.HasMember)) <= len(voters) {
+			f.t.Fatalf("seed %d: group %d has %s, and %v are in maintenance", seed, g.ID, topology.MembersText(g.Members), f.state.Maintenances)
 		}
 	}
 }
@@ -265,7 +265,7 @@ func TestMaintenanceDelaysNoRepairOfAnUnfitNode(t *testing.T) {
 	f.mustOrder(maintain(1))
 	f.crash(2, 10 /* times */, time.Minute)
 	f.settle()
-	if slices.ContainsFunc(topology.DataGroups(f.state), func(g topology.Group) bool { return topology.HasMember(g, 1) && topology.HasMember(g, 2) }) {
+	if slices.ContainsFunc(f.state.DataGroups(), func(g topology.Group) bool { return g.HasMember(1) && g.HasMember(2) }) {
 		t.Errorf("a group still relies on nodes 1 and 2: %v", f.state.Groups)
 	}
 }
@@ -277,7 +277,7 @@ func TestMaintenanceCostsAShrinkingGroupNoZone(t *testing.T) {
 	f.mustOrder(maintain(3)) // the only node of its zone
 	f.mustOrder(topology.Set{Name: topology.SettingReplicas, Number: 3})
 	f.settle()
-	if slices.ContainsFunc(topology.DataGroups(f.state), func(g topology.Group) bool { return len(g.Members) != 3 || !topology.HasMember(g, 3) }) {
+	if slices.ContainsFunc(f.state.DataGroups(), func(g topology.Group) bool { return len(g.Members) != 3 || !g.HasMember(3) }) {
 		t.Errorf("the groups are %v, want three replicas, with one on node 3", f.state.Groups)
 	}
 }
@@ -317,7 +317,7 @@ func TestMaintenanceChoosesGoodStandInsWithSlots(t *testing.T) {
 		f.mustOrder(c.then)
 		f.settle()
 		var led, named [3]int
-		for _, g := range topology.DataGroups(f.state) {
+		for _, g := range f.state.DataGroups() {
 			led[f.leader(g.ID)-1]++
 			named[topology.FirstToAsk(f.state, g)-1]++
 		}

@@ -37,6 +37,6 @@ func (r replicaSet) isKeptFromChange(view *clusterView) bool {
 	if limitOfMembers(view.state, r.group, len(r.voters), 0).wait != WaitsForUpgrade {
 		return false
 	}
-	_, isOrdered := topology.PlacementOf(view.state, r.group.ID).Pending()
+	_, isOrdered := view.state.Placement(r.group.ID).Pending()
 	return len(r.kept) < r.size || isOrdered || (view.hasWeakZone(r.voters) && view.hasUnevenZones(r.voters, countByZone(view.liveCandidates)))
 }

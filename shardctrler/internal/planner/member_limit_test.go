@@ -16,7 +16,7 @@ import (
 func (f *fleet) checkReplaced(nodes []raft.NodeID) {
 	f.t.Helper()
 	for _, g := range f.state.Groups {
-		hasOld := slices.ContainsFunc(nodes, func(id raft.NodeID) bool { return topology.HasMember(g, id) })
+		hasOld := slices.ContainsFunc(nodes, func(id raft.NodeID) bool { return g.HasMember(id) })
 		if hasOld || (g.ID != raft.ConfigGroup && len(g.Members) != int(f.state.Policy.Replicas)) {
 			f.t.Errorf("group %d has the members %s after the nodes %v have left", g.ID, topology.MembersText(g.Members), nodes)
 		}
@@ -117,7 +117,7 @@ func TestAReplicaOfNineIsMovedFromLevel8On(t *testing.T) {
 		f.join(machines(1, "a", 2 /* cores */, 100*gb)...)
 		f.mustOrder(topology.MoveReplica{Group: 2, From: 9, To: 10})
 		f.settle()
-		if moved := topology.HasMember(f.state.Groups[1], 10); moved != want || (len(f.notes.Warnings) == 0) != want {
+		if moved := f.state.Groups[1].HasMember(10); moved != want || (len(f.notes.Warnings) == 0) != want {
 			t.Errorf("at level %d, the members are %s, and the warnings %q", level, topology.MembersText(f.state.Groups[1].Members), f.notes.Warnings)
 		}
 	}

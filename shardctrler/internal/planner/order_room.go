@@ -10,7 +10,7 @@ import (
 // checkRoomForReplica refuses the order if the replica does not fit on the node To.
 func checkRoomForReplica(c topology.MoveReplica, s *topology.State, o topology.Observed) error {
 	g, _ := s.Group(c.Group)
-	if topology.CheckMoveReplica(c, s) != nil || topology.HasMember(g, c.To) || g.ID == raft.ConfigGroup {
+	if c.Check(s) != nil || g.HasMember(c.To) || g.ID == raft.ConfigGroup {
 		return nil
 	}
 	l := layoutOf(s, atLevel(o, s))
@@ -23,13 +23,13 @@ func checkRoomForReplica(c topology.MoveReplica, s *topology.State, o topology.O
 
 // checkRoomForShards refuses the order if a shard cannot start to move, or if a disk would be too full after all moves.
 func checkRoomForShards(c topology.MoveShards, s *topology.State, o topology.Observed) error {
-	if topology.CheckMoveShards(c, s) != nil {
+	if c.Check(s) != nil {
 		return nil
 	}
 	before, moving := layoutOf(s, atLevel(o, s)), s.MovingShards()
 	growth := make(map[raft.NodeID]int64)
 	for _, r := range c.Shards {
-		from, owner := s.Shards[r.Shard].Group, topology.Owners(s)[r.Shard]
+		from, owner := s.Shards[r.Shard].Group, s.Owners()[r.Shard]
 		if r.To == 0 || r.To == owner {
 			continue
 		}
@@ -63,7 +63,7 @@ func checkRoomForShard(r topology.Reassigned, s *topology.State, l *layout) erro
 	if bytes <= max(0, room) {
 		return nil
 	}
-	n, _ := topology.NodeOf(s, node)
+	n, _ := s.Node(node)
 	return topology.Stalef("there is no room for shard %d in group %d: it has %s, and node %d (%s) has room for %s. "+
 		"A node in both groups holds the shard twice until the move ends. Wait for other copies, enlarge the disk or delete data first",
 		r.Shard, r.To, bytesize.Text(bytes), node, n.Name, bytesize.Text(max(0, room)))

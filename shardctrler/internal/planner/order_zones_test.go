@@ -39,7 +39,7 @@ func TestTheZoneRuleOfOrdersIsThePlanners(t *testing.T) {
 				}
 				outcomes[want]++
 				c := topology.MoveReplica{Group: g.ID, From: from.Node, To: to.ID}
-				if err := topology.CheckZones(c, s, g); !strings.Contains(fmt.Sprint(err), want) {
+				if err := c.CheckZones(s, g); !strings.Contains(fmt.Sprint(err), want) {
 					t.Fatalf("seed %d: %+v returns %v, want %q", seed, c, err, want)
 				}
 			}
@@ -70,7 +70,7 @@ func drawZonedState(random *rand.Rand) *topology.State {
 			n.Since = lastFailure + 5_000 + timeNear(0, 60_000)
 		}
 		if random.IntN(6) == 0 {
-			topology.SetMaintenances(s, append(topology.MaintenancesOf(s), topology.Maintenance{Node: id, Until: 1}))
+			s.Maintenances = append(s.Maintenances, topology.Maintenance{Node: id, Until: 1})
 		}
 		s.Nodes = append(s.Nodes, n)
 	}

@@ -28,8 +28,8 @@ func moveRange(first, last shardmap.ShardID, to raft.GroupID) (c topology.MoveSh
 // mustRefuse checks that an order is refused with a text, and changes nothing.
 func (f *fleet) mustRefuse(c topology.Command, text string) {
 	f.t.Helper()
-	before := topology.DigestOf(f.state)
-	if err := f.order(c); err == nil || !strings.Contains(err.Error(), text) || topology.DigestOf(f.state) != before {
+	before := f.state.Digest()
+	if err := f.order(c); err == nil || !strings.Contains(err.Error(), text) || f.state.Digest() != before {
 		f.t.Errorf("%+v: got %v, want a refusal with %q and no change", c, err, text)
 	}
 }
@@ -47,9 +47,9 @@ func (f *fleet) mustOrderTwice(c topology.Command) {
 // mustBeIdle checks that an order succeeds without effect.
 func (f *fleet) mustBeIdle(c topology.Command) {
 	f.t.Helper()
-	digest, event := topology.DigestOf(f.state), f.state.LastEvent
+	digest, event := f.state.Digest(), f.state.LastEvent
 	f.mustOrder(c)
-	if topology.DigestOf(f.state) != digest || f.state.LastEvent != event {
+	if f.state.Digest() != digest || f.state.LastEvent != event {
 		f.t.Errorf("repeating %+v has changed the state", c)
 	}
 }
@@ -142,7 +142,7 @@ func TestALaterOrderOverrulesAMove(t *testing.T) {
 				t.Fatal(err)
 			}
 			f.mustOrderTwice(moveRange(shard, shard, 4))
-			m, _ := topology.MoveOf(f.state, shard)
+			m, _ := f.state.MoveOfShard(shard)
 			if !m.Cancel || m.To != 3 {
 				t.Fatalf("the first move is %+v, want it cancelled", m)
 			}
@@ -240,15 +240,15 @@ func TestTheEndOfADrainKeepsItsGroups(t *testing.T) {
 	}
 	f.mustOrderTwice(topology.DrainNode{Node: 6, Back: true})
 	f.settle()
-	if f.copiedBytes > 0 || !slices.Equal(topology.ServingGroups(f.state), topology.ServingGroups(before)) {
-		t.Errorf("%d bytes were copied, and the groups are %v; want none, and %v", f.copiedBytes, topology.ServingGroups(f.state), topology.ServingGroups(before))
+	if f.copiedBytes > 0 || !slices.Equal(f.state.ServingGroups(), before.ServingGroups()) {
+		t.Errorf("%d bytes were copied, and the groups are %v; want none, and %v", f.copiedBytes, f.state.ServingGroups(), before.ServingGroups())
 	}
 }
 
 // replicaOrder returns an order for a group, whose target is in the same zone as its source or in another one.
 func (f *fleet) replicaOrder(id raft.GroupID, sameZone bool) topology.MoveReplica {
 	nodes := f.groupNodes(id)
-	from, _ := topology.NodeOf(f.state, nodes[0])
+	from, _ := f.state.Node(nodes[0])
 	i := slices.IndexFunc(f.state.Nodes, func(n topology.Node) bool { return !slices.Contains(nodes, n.ID) && (n.Zone == from.Zone) == sameZone })
 	return topology.MoveReplica{Group: id, From: from.ID, To: f.state.Nodes[i].ID}
 }
@@ -259,7 +259,7 @@ func TestAMovedReplicaStays(t *testing.T) {
 	var orders []topology.MoveReplica
 	for _, g := range f.state.Groups {
 		order := topology.MoveReplica{Group: g.ID, From: f.groupNodes(g.ID)[0], To: 6}
-		if topology.HasMember(g, 6) {
+		if g.HasMember(6) {
 			order.From = subtractNodes([]raft.NodeID{1, 2, 3, 4, 5}, f.groupNodes(g.ID))[0]
 		}
 		orders = append(orders, order)
@@ -313,8 +313,8 @@ func TestAnUndoneReplicaOrderReplacesNobody(t *testing.T) {
 		f.mustOrder(undo(order))
 		f.distort = func(*topology.Observed) {}
 		f.settle()
-		if got := f.groupNodes(2); !slices.Equal(got, before) || topology.PlacementOf(f.state, 2).Pins != nil {
-			t.Errorf("after %+v, the group is on the nodes %v with the pins %v; want %v and none", undo(order), got, topology.PlacementOf(f.state, 2).Pins, before)
+		if got := f.groupNodes(2); !slices.Equal(got, before) || f.state.Placement(2).Pins != nil {
+			t.Errorf("after %+v, the group is on the nodes %v with the pins %v; want %v and none", undo(order), got, f.state.Placement(2).Pins, before)
 		}
 	}
 }
@@ -329,7 +329,7 @@ func TestAReversedReplicaOrderEndsTheMove(t *testing.T) {
 	f.distort = func(*topology.Observed) {}
 	f.settle()
 	want := []topology.ReplicaPin{{Node: order.From, From: order.To}}
-	if got, pins := f.groupNodes(2), topology.PlacementOf(f.state, 2).Pins; !slices.Equal(got, before) || !slices.Equal(pins, want) {
+	if got, pins := f.groupNodes(2), f.state.Placement(2).Pins; !slices.Equal(got, before) || !slices.Equal(pins, want) {
 		t.Errorf("the group is on the nodes %v with the pins %+v; want %v and %+v", got, pins, before, want)
 	}
 }
@@ -363,7 +363,7 @@ func TestAReplicaOrderWaitsForItsTarget(t *testing.T) {
 
 // groupsOutside returns the data groups that have no replica in a zone.
 func (f *fleet) groupsOutside(zone string) (groups []raft.GroupID) {
-	for _, g := range topology.DataGroups(f.state) {
+	for _, g := range f.state.DataGroups() {
 		if !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return f.state.Nodes[m.Node-1].Zone == zone }) {
 			groups = append(groups, g.ID)
 		}
@@ -390,7 +390,7 @@ func TestEachGroupHasAReplicaInTheLeaderZone(t *testing.T) {
 		t.Helper()
 		f.settle()
 		f.checkZones(when)
-		for _, g := range topology.DataGroups(f.state) {
+		for _, g := range f.state.DataGroups() {
 			if zone := f.state.Nodes[g.Preferred-1].Zone; zone != "d" || len(f.notes.Warnings) > 0 {
 				t.Fatalf("%s: group %d is led in zone %s, with the warnings %q", when, g.ID, zone, f.notes.Warnings)
 			}
@@ -440,9 +440,9 @@ func TestAClusterGrowsWhileItsLeaderZoneIsFull(t *testing.T) {
 	f.mustOrder(topology.Set{Name: topology.SettingLeaderZone, Text: "d"})
 	f.join(machines(6, "abc", 4, 400*gb)...)
 	f.mustWarn("too full")
-	for _, g := range topology.DataGroups(f.state) {
-		if n := len(f.state.ShardsOf(g.ID)); n < 256/len(topology.DataGroups(f.state))/2 {
-			t.Errorf("group %d of %d has only %d shards", g.ID, len(topology.DataGroups(f.state)), n)
+	for _, g := range f.state.DataGroups() {
+		if n := len(f.state.ShardsOf(g.ID)); n < 256/len(f.state.DataGroups())/2 {
+			t.Errorf("group %d of %d has only %d shards", g.ID, len(f.state.DataGroups()), n)
 		}
 	}
 }
@@ -478,7 +478,7 @@ func TestAnUndoneReplicaOrderLeavesTheEarlierPin(t *testing.T) {
 			want = []topology.ReplicaPin{{Node: first.To, From: first.From}}
 		}
 		f.settle()
-		if got := topology.PlacementOf(f.state, 2).Pins; !slices.Equal(got, want) {
+		if got := f.state.Placement(2).Pins; !slices.Equal(got, want) {
 			t.Errorf("%s: the pins are %+v, want %+v", name, got, want)
 		}
 	}

@@ -10,13 +10,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// In an outage, more than a third of the nodes are down; see topology.TooManyDown. Repairs then begin late. This file has
+// In an outage, more than a third of the nodes are down; see State.TooManyDown. Repairs then begin late. This file has
 // that rule, and tells operators when they begin.
 
 // allowedSilence returns how long a node that is down may be silent before its replicas are replaced.
 func allowedSilence(view *clusterView, n topology.Node) time.Duration {
 	if view.tooManyDown {
-		return topology.OutageWait(view.state.Policy)
+		return view.state.Policy.OutageWait()
 	}
 	return topology.AllowedSilence(view.state, n)
 }
@@ -33,17 +33,17 @@ func outageText(s *topology.State, nodes ...raft.NodeID) string {
 		return "more than a third of the nodes are down, and no repair is possible with the others"
 	}
 	return fmt.Sprintf("more than a third of the nodes are down, so the repair waits for %v, and begins at %s",
-		topology.OutageWait(s.Policy), topology.TimeText(slices.Min(times)/1000*1000))
+		s.Policy.OutageWait(), topology.TimeText(slices.Min(times)/1000*1000))
 }
 
 // awaitedNodes returns the nodes whose replicas would be replaced by now, or soon, if there were no outage.
 func (f *dryRun) awaitedNodes() (nodes []raft.NodeID) {
-	if !topology.TooManyDown(f.state) {
+	if !f.state.TooManyDown() {
 		return nil
 	}
 	for _, n := range f.state.Nodes {
-		isAwaited := observedNodeOf(&f.observed, n.ID).Silent < topology.OutageWait(f.state.Policy)
-		if n.State == shardmap.NodeDown && !n.Drain && isAwaited && !topology.MaintenancesOf(f.state).Has(n.ID) {
+		isAwaited := observedNodeOf(&f.observed, n.ID).Silent < f.state.Policy.OutageWait()
+		if n.State == shardmap.NodeDown && !n.Drain && isAwaited && !f.state.Maintenances.Has(n.ID) {
 			nodes = append(nodes, n.ID)
 		}
 	}
@@ -52,7 +52,7 @@ func (f *dryRun) awaitedNodes() (nodes []raft.NodeID) {
 
 // outlastOutage lets the wait for these nodes pass, and returns a note that says so.
 func (f *dryRun) outlastOutage(nodes []raft.NodeID) string {
-	wait := topology.OutageWait(f.state.Policy)
+	wait := f.state.Policy.OutageWait()
 	for i := range f.observed.Nodes {
 		if n := &f.observed.Nodes[i]; slices.Contains(nodes, n.ID) {
 			n.Silent = wait

@@ -26,7 +26,7 @@ func TestALostZoneIsRepairedLate(t *testing.T) {
 		}
 		f.silence(time.Hour, inZone("b"))
 		f.settle()
-		for _, g := range topology.DataGroups(f.state) {
+		for _, g := range f.state.DataGroups() {
 			if got := nodesOf(g.Members); !slices.Equal(got, []raft.NodeID{1, 2, 5}) {
 				t.Errorf("group %d is on the nodes %v", g.ID, got)
 			}
@@ -48,8 +48,8 @@ func TestAZoneThatReturnsDuringTheCopiesKeepsItsReplicas(t *testing.T) {
 	}
 	f.silence(0, inZone("b"))
 	for f.step() {
-		for _, g := range topology.DataGroups(f.state) {
-			if !topology.HasMember(g, 3) && !topology.HasMember(g, 4) {
+		for _, g := range f.state.DataGroups() {
+			if !g.HasMember(3) && !g.HasMember(4) {
 				t.Fatalf("group %d has left zone b: %s", g.ID, topology.MembersText(g.Members))
 			}
 		}
@@ -65,9 +65,9 @@ func TestOperatorsAreToldWhenALateRepairBegins(t *testing.T) {
 	if got := absence.ReplacedAt - absence.Since; got != time.Hour.Milliseconds() {
 		t.Fatalf("node %d is replaced after %d ms, want an hour", absence.Node, got)
 	}
-	i := slices.IndexFunc(topology.DataGroups(f.state), func(g topology.Group) bool { return topology.HasMember(g, 3) })
+	i := slices.IndexFunc(f.state.DataGroups(), func(g topology.Group) bool { return g.HasMember(3) })
 	node, _ := ExplainNode(f.state, f.observe(), 3)
-	group, _ := ExplainGroup(f.state, f.observe(), topology.DataGroups(f.state)[i].ID)
+	group, _ := ExplainGroup(f.state, f.observe(), f.state.DataGroups()[i].ID)
 	forecast, _ := Foresee(func() error { return nil }, f.state, f.observe(), WhatIf{})
 	for name, told := range map[string]any{"node": node, "group": group, "forecast": forecast.Waits, "outlook": LookAhead(f.state, f.observe()).Obstacles} {
 		if want := "begins at " + topology.TimeText(absence.ReplacedAt/1000*1000); !strings.Contains(fmt.Sprint(told), want) {
@@ -112,7 +112,7 @@ func TestTheEndOfAMaintenanceMayDelayARepair(t *testing.T) {
 
 func TestTheLongestReplaceAfterDoesNotOverflow(t *testing.T) {
 	p := topology.Policy{ReplaceAfter: uint64((100 * 365 * 24 * time.Hour).Milliseconds())}
-	if got := topology.OutageWait(p); got < topology.ReplaceAfter(p) {
+	if got := p.OutageWait(); got < topology.ReplaceAfter(p) {
 		t.Errorf("the wait is %v", got)
 	}
 }

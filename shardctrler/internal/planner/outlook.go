@@ -114,7 +114,7 @@ type lookout struct {
 }
 
 func (l *lookout) add(kind ObstacleKind, cause, format string, args ...any) {
-	l.Obstacles = append(l.Obstacles, Obstacle{kind, cause, topology.NamesIn(l.view.state).Sprintf(format, args...)})
+	l.Obstacles = append(l.Obstacles, Obstacle{kind, cause, l.view.state.Names().Sprintf(format, args...)})
 }
 
 // checkNodes finds the nodes that the planner knows too little about, and those whose replicas it may yet replace.
@@ -123,7 +123,7 @@ func (l *lookout) checkNodes() {
 	for _, n := range l.view.state.Nodes {
 		switch isAlive := l.view.observedNode(n.ID).Alive; {
 		case n.State == shardmap.NodeRemoved:
-		case !isAlive && topology.MaintenancesOf(l.view.state).Has(n.ID):
+		case !isAlive && l.view.state.Maintenances.Has(n.ID):
 			l.add(ObstacleBlocked, "maintenance", "node %d is down for maintenance", phrase.Node(n.ID))
 		case n.State == shardmap.NodeDown && !isAlive:
 			if topology.ReplicasAt(l.view.state, n.ID) > 0 && l.view.keepsReplicas(n.ID) {
@@ -180,7 +180,7 @@ func (l *lookout) checkGroups() {
 // copiesBelowLevel6 lists the copies of a cluster that has no queue.
 func (l *lookout) copiesBelowLevel6() (copies []Copy) {
 	s := l.view.state
-	for _, g := range topology.DataGroups(s) {
+	for _, g := range s.DataGroups() {
 		for _, m := range g.Members {
 			if m.Learner {
 				copies = append(copies, Copy{Kind: ReplicaCopy, Group: g.ID, Replica: m.Replica, Node: m.Node, Bytes: l.view.bytesOf(g.ID)})
@@ -188,7 +188,7 @@ func (l *lookout) copiesBelowLevel6() (copies []Copy) {
 		}
 	}
 	moving := s.MovingShards()
-	for i, owner := range topology.Owners(s) {
+	for i, owner := range s.Owners() {
 		c := Copy{Kind: ShardCopy, Shard: shardmap.ShardID(i), From: s.Shards[i].Group, Group: owner, Bytes: l.view.sizes.bytes[i]}
 		m, hasMove := moving[c.Shard]
 		if hasMove {
@@ -380,7 +380,7 @@ func (f *future) endJoinWait() (Obstacle, bool) {
 func (f *future) endLoadWait() (Obstacle, bool) {
 	left := topology.LoadSettleTime - f.observed.Quiet
 	f.observed.Quiet = max(f.observed.Quiet, topology.LoadSettleTime)
-	topology.EndSettling(&f.observed)
+	f.observed.EndSettling()
 	for i := range f.observed.Groups {
 		g := &f.observed.Groups[i]
 		if g.ID != raft.ConfigGroup {
@@ -394,7 +394,7 @@ func (f *future) endLoadWait() (Obstacle, bool) {
 
 // endRest lets the present loads last until the nodes and groups that are no longer hot take work again.
 func (f *future) endRest() (Obstacle, bool) {
-	left := topology.StrainsOf(f.observed).LongestRest()
+	left := f.observed.Strains.LongestRest()
 	topology.TrackLoads(&f.state, &f.observed, f.observed, left)
 	text := fmt.Sprintf("the planner waits up to %v in case a high load returns", wholeSeconds(left))
 	return Obstacle{ObstacleBusy, "load-wait", text}, left > 0
@@ -417,9 +417,9 @@ func (f *future) endProbations() (Obstacle, bool) {
 	var nodes []raft.NodeID
 	endsAt := int64(0)
 	for _, record := range f.state.Failures {
-		if topology.OnProbation(record) {
+		if record.OnProbation() {
 			nodes = append(nodes, record.Node)
-			endsAt = max(endsAt, topology.ProbationEnd(record))
+			endsAt = max(endsAt, record.ProbationEnd())
 		}
 	}
 	f.state.Failures = nil
@@ -435,7 +435,7 @@ func (f *future) endPause() (Obstacle, bool) {
 
 func (f *future) endCancellation() (Obstacle, bool) {
 	cancellation := f.state.Holds.Cancellation
-	topology.EndCancellation(&f.state.Holds)
+	f.state.Holds.EndCancellation()
 	return cancellationObstacle(cancellation), cancellation.IsOn()
 }
 

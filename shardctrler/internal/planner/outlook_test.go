@@ -182,7 +182,7 @@ func TestOutlookWaitsForADownNodeThatHasOnlyAConfigReplica(t *testing.T) {
 	initCmd.Level = protocol.Highest
 	f := newFleet(t, initCmd, gb, machines(6, "abc", 4, 200*gb))
 	config, data := f.state.Groups[0], f.state.Groups[1]
-	i := slices.IndexFunc(config.Members, func(m shardmap.Member) bool { return !topology.HasMember(data, m.Node) })
+	i := slices.IndexFunc(config.Members, func(m shardmap.Member) bool { return !data.HasMember(m.Node) })
 	f.silence(time.Minute, isNode(config.Members[i].Node))
 	f.settle()
 	f.checkObstacle(ObstacleBlocked, "down", fmt.Sprint("node ", config.Members[i].Node))

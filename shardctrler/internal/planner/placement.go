@@ -54,7 +54,7 @@ func (l *layout) compareFullnessWithReplica(a, b CandidateNode) int {
 // least as many live nodes as replicas.
 func (view *clusterView) placeGroups(n int) []topology.NewGroup {
 	partners, balancer := make(partnerSets), view.newLeaderBalancer()
-	for _, g := range topology.DataGroups(view.state) {
+	for _, g := range view.state.DataGroups() {
 		if !g.Leaving {
 			partners.add(view.groupUse(g.ID).nodes)
 			balancer.ledCounts[g.Preferred]++
@@ -67,7 +67,7 @@ func (view *clusterView) placeGroups(n int) []topology.NewGroup {
 		return cmp.Compare(partners.cost(a.ID, chosen), partners.cost(b.ID, chosen))
 	}
 	groups, candidates := make([]topology.NewGroup, n), view.trustedCandidates(view.liveCandidates, int(view.state.Policy.Replicas))
-	zones, fitting := view.zoning, view.zoning.groupsThatFit(&view.layout, candidates, len(topology.ServingGroups(view.state)), n)
+	zones, fitting := view.zoning, view.zoning.groupsThatFit(&view.layout, candidates, len(view.state.ServingGroups()), n)
 	for i := range groups {
 		if i == fitting {
 			zones.leaderZone = ""

@@ -37,7 +37,7 @@ func (p *planner) isAtRest() bool {
 	if len(s.Config().Owners) == 0 || !isQuiet(&p.clusterView) || len(p.operations) > 0 || !p.mayBalanceData() {
 		return false
 	}
-	return !slices.ContainsFunc(topology.DataGroups(s), func(g topology.Group) bool {
+	return !slices.ContainsFunc(s.DataGroups(), func(g topology.Group) bool {
 		observed, _ := p.observedGroup(g.ID)
 		return !g.Leaving && (!g.Born || observed.Leader == 0 || observed.Measured < topology.LoadSettleTime)
 	})
@@ -50,7 +50,7 @@ func (p *planner) balanceBytes() {
 	if !s.Has(protocol.Level4) || !p.isAtRest() || p.regrouping || s.MembershipsChanging() || len(p.restarting) > 0 {
 		return
 	}
-	groups := topology.ServingGroups(s)
+	groups := s.ServingGroups()
 	weights := make([]float64, len(groups))
 	for i, id := range groups {
 		weights[i] = p.groupUse(id).weight
@@ -148,7 +148,7 @@ func (view *clusterView) gauges(groups []raft.GroupID) (nodes, all []gauge) {
 		band += shareTolerance
 		// While a node is down or on probation, other nodes have its replicas and leaderships. That may last only
 		// minutes, so it must not change the sizes of groups.
-		if view.demand().downNodes == 0 && !slices.ContainsFunc(view.state.Failures, topology.OnProbation) {
+		if view.demand().downNodes == 0 && !slices.ContainsFunc(view.state.Failures, topology.FailureRecord.OnProbation) {
 			nodes = view.nodeGauges(groups)
 		}
 	}
@@ -173,7 +173,7 @@ func (view *clusterView) nodeGauges(groups []raft.GroupID) []gauge {
 		// to move.
 		ledGroups = nil
 	}
-	if topology.StrainsOf(view.observed).ShedAt == topology.ClusterSizeOf(view.state) {
+	if view.observed.Strains.ShedAt == topology.ClusterSizeOf(view.state) {
 		// Leaders follow the load, so that data need not.
 		ledGroups = nil
 	}

@@ -57,7 +57,7 @@ func (view *clusterView) risksData(observed topology.ObservedGroup, staying []to
 // CheckLastIntactCopy refuses to remove a node that is down if all other voters of one of its groups are damaged or down.
 // The node may have the last intact copy, and once it is removed, it can never return to repair the others.
 func CheckLastIntactCopy(s *topology.State, o topology.Observed, node raft.NodeID) error {
-	if n, known := topology.NodeOf(s, node); !known || n.State != shardmap.NodeDown {
+	if n, known := s.Node(node); !known || n.State != shardmap.NodeDown {
 		return nil
 	}
 	for _, observed := range o.Groups {

@@ -19,7 +19,7 @@ func (f *fleet) members(id raft.GroupID) []shardmap.Member {
 // earlier damage, so a call without members repairs everything.
 func (f *fleet) damage(id raft.GroupID, unrepaired time.Duration, members ...shardmap.Member) {
 	f.distort = func(o *topology.Observed) {
-		observed, _ := topology.ObservedGroupOf(o, id)
+		observed, _ := o.Group(id)
 		for i, m := range observed.Members {
 			if slices.ContainsFunc(members, func(d shardmap.Member) bool { return d.Replica == m.Replica }) {
 				observed.Members[i].Damaged, observed.Members[i].Unrepaired = true, unrepaired

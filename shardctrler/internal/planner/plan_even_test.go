@@ -60,7 +60,7 @@ func (w *planWorld) check() {
 		}
 		leavingVoters := 0
 		for _, m := range g.Members {
-			if n, _ := topology.NodeOf(s, m.Node); n.State == shardmap.NodeRemoved || n.Drain {
+			if n, _ := s.Node(m.Node); n.State == shardmap.NodeRemoved || n.Drain {
 				leavingVoters++
 			}
 		}
@@ -78,7 +78,7 @@ func (w *planWorld) check() {
 	for _, g := range s.Groups {
 		w.checkZones(p, g)
 	}
-	if w.zones == 1 && len(topology.DataGroups(s)) > 0 {
+	if w.zones == 1 && len(s.DataGroups()) > 0 {
 		w.checkSpread(p)
 	}
 }
@@ -109,7 +109,7 @@ func (w *planWorld) checkSpread(p *planner) {
 func (w *planWorld) checkZones(p *planner, g topology.Group) {
 	inZone, isMember := make(map[string]int), make(map[raft.NodeID]bool)
 	for _, m := range g.Members {
-		n, _ := topology.NodeOf(w.State, m.Node)
+		n, _ := w.State.Node(m.Node)
 		inZone[n.Zone]++
 		isMember[m.Node] = true
 	}

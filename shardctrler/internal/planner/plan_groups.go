@@ -24,7 +24,7 @@ const (
 // planFirstGroups creates the first groups when there are enough nodes.
 func (p *planner) planFirstGroups() {
 	s := p.state
-	if len(topology.DataGroups(s)) > 0 || len(s.Configs) > 0 {
+	if len(s.DataGroups()) > 0 || len(s.Configs) > 0 {
 		return
 	}
 	if uint64(len(p.liveCandidates)) < s.Policy.Replicas {
@@ -84,7 +84,7 @@ func (p *planner) planBirths() {
 
 // planDestroyGroups deletes the groups that are being removed and have no shards left.
 func (p *planner) planDestroyGroups() {
-	for _, g := range topology.DataGroups(p.state) {
+	for _, g := range p.state.DataGroups() {
 		if !g.Leaving || p.groupUse(g.ID).shardCount > 0 {
 			continue
 		}

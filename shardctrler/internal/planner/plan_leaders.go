@@ -33,7 +33,7 @@ func (p *planner) planLeaderTransfers() {
 		} else if to := p.standIns[g.ID]; p.shouldTransfer(g, observed, to) {
 			p.add(topology.TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d stands in while node %d is %s", to, g.Preferred, p.whyAway(g.Preferred))
 			inFlight++
-		} else if to, ok := maintenanceRelief(topology.MaintenancesOf(p.state), &p.clusterView, g, observed); ok {
+		} else if to, ok := maintenanceRelief(p.state.Maintenances, &p.clusterView, g, observed); ok {
 			p.add(topology.TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d leads, but is in maintenance", observed.Leader)
 			inFlight++
 		} else if to, ok := p.fasterLeader(g, observed); ok {
@@ -71,7 +71,7 @@ func (view *clusterView) shouldTransfer(g topology.Group, observed topology.Obse
 func (p *planner) planPreferredLeaders() {
 	balancer := p.newLeaderBalancer()
 	var groups, withStandIns []topology.Group
-	for _, g := range topology.DataGroups(p.state) {
+	for _, g := range p.state.DataGroups() {
 		candidates := p.leaderCandidates(g)
 		leader, stays := g.Preferred, slices.Contains(candidates, g.Preferred)
 		if observed, known := p.observedGroup(g.ID); known && !stays {
@@ -79,7 +79,7 @@ func (p *planner) planPreferredLeaders() {
 		}
 		switch {
 		case len(candidates) == 0, g.Leaving && stays:
-		case g.Born && !stays && p.needsStandIns(g.Preferred) && topology.HasMember(g, g.Preferred):
+		case g.Born && !stays && p.needsStandIns(g.Preferred) && g.HasMember(g.Preferred):
 			withStandIns = append(withStandIns, g)
 		case !g.Born:
 			balancer.ledCounts[g.Preferred]++
@@ -122,7 +122,7 @@ func (view *clusterView) newLeaderBalancer() *leaderBalancer {
 // leaderCandidates returns the nodes among which the preferred leader of a group is chosen.
 func (view *clusterView) leaderCandidates(g topology.Group) (candidates []raft.NodeID) {
 	for _, m := range g.Members {
-		if n, ok := topology.NodeOf(view.state, m.Node); !m.Learner && ok && n.State == shardmap.NodeUp && !view.restarting[n.ID] {
+		if n, ok := view.state.Node(m.Node); !m.Learner && ok && n.State == shardmap.NodeUp && !view.restarting[n.ID] {
 			candidates = append(candidates, m.Node)
 		}
 	}

@@ -70,7 +70,7 @@ func (z leaderZoneStep) targets(id raft.GroupID) []CandidateNode {
 
 func (z leaderZoneStep) moveReplica(stable stableGroup) {
 	p, id := z.plan, stable.group.ID
-	placement := topology.PlacementOf(p.state, id)
+	placement := p.state.Placement(id)
 	targets := slices.DeleteFunc(z.targets(id), func(n CandidateNode) bool { return !allowsBalancing(placement, 0, n.ID) })
 	picked := p.pickIdleCandidates(id, targets, p.candidatesOf(stable.voters), 1)
 	if len(picked) == 0 {
@@ -86,7 +86,7 @@ func (z leaderZoneStep) moveReplica(stable stableGroup) {
 // obstacle says why a group cannot get a replica in the zone, or returns "" if it can.
 func (z leaderZoneStep) obstacle(g topology.Group) string {
 	s := z.plan.state
-	placement, targets := topology.PlacementOf(s, g.ID), z.targets(g.ID)
+	placement, targets := s.Placement(g.ID), z.targets(g.ID)
 	canMove := func(m shardmap.Member) bool {
 		return slices.ContainsFunc(targets, func(n CandidateNode) bool { return allowsBalancing(placement, m.Node, n.ID) })
 	}
@@ -110,7 +110,7 @@ func (z leaderZoneStep) obstacle(g topology.Group) string {
 func (z leaderZoneStep) warn() {
 	var obstacles []string
 	groups := make(map[string][]raft.GroupID)
-	for _, g := range topology.DataGroups(z.plan.state) {
+	for _, g := range z.plan.state.DataGroups() {
 		if g.Leaving || !z.lacks(g) {
 			continue
 		}

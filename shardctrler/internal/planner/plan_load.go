@@ -32,14 +32,14 @@ func (p *planner) balanceLoad() {
 // showsEffect reports whether the load of a group has been measured since its shards have left.
 func (p *planner) showsEffect(id raft.GroupID) bool {
 	observed, _ := p.observedGroup(id)
-	return observed.Measured >= topology.LoadSettleTime && topology.StrainsOf(p.observed).Group(id).Settling == 0 &&
+	return observed.Measured >= topology.LoadSettleTime && p.observed.Strains.Group(id).Settling == 0 &&
 		!slices.ContainsFunc(p.routes, func(r *route) bool { return r.from == id })
 }
 
 // noteEffect records the loads that the last Reassign has led to.
 func (p *planner) noteEffect(config topology.Config) {
 	e, note := config.Expected, topology.NoteEffect{Config: config.Num}
-	for _, id := range topology.ServingGroups(p.state) {
+	for _, id := range p.state.ServingGroups() {
 		if observed, _ := p.observedGroup(id); id == e.Group {
 			note.Has = servedLoad(p.state, observed)
 		} else {
@@ -167,7 +167,7 @@ func (p *planner) shardWorks() []topology.ReplicaWork {
 	works := make([]topology.ReplicaWork, len(p.state.Shards))
 	for _, g := range p.observed.Groups {
 		for _, l := range topology.ServedShardLoads(p.state.Shards, g.ID, g.Loads) {
-			works[l.Shard] = topology.WorkOf(l)
+			works[l.Shard] = l.Work()
 		}
 	}
 	return works

@@ -29,7 +29,7 @@ func (f *busyFleet) spread(demand []float64, id raft.GroupID, cores float64) []s
 }
 
 func (f *busyFleet) ledBy(node raft.NodeID) (groups []raft.GroupID) {
-	for _, g := range topology.DataGroups(f.state) {
+	for _, g := range f.state.DataGroups() {
 		if f.leader(g.ID) == node {
 			groups = append(groups, g.ID)
 		}
@@ -128,7 +128,7 @@ func TestNoShardLeavesACriticalNodeSooner(t *testing.T) {
 // times their cost.
 func newUnderratedFleet(t *testing.T, cores ...float64) *busyFleet {
 	f := newBusyFleet(t, topology.Init{Shards: 128, Replicas: 3, Groups: 18}, 128*mb, machines(3, "abc", 1 /* cores */, 100*gb))
-	for _, g := range topology.DataGroups(f.state) {
+	for _, g := range f.state.DataGroups() {
 		f.spread(f.reads, g.ID, cores[g.Preferred-1])
 	}
 	f.distort = func(o *topology.Observed) {
@@ -258,7 +258,7 @@ func TestNumbersDecideOnlyBetweenNodesThatStayHot(t *testing.T) {
 
 func TestANodeMakesRoomForALeader(t *testing.T) {
 	f := newBusyFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 6}, 64*mb, machines(3, "abc", 1 /* cores */, 100*gb))
-	for _, g := range topology.DataGroups(f.state) {
+	for _, g := range f.state.DataGroups() {
 		f.spread(f.reads, g.ID, topology.Choose(g.Preferred == 1, 0.45, 0.2))
 	}
 	f.runAndCount(topology.LoadSettleTime, 0, 2)
@@ -430,7 +430,7 @@ func TestLoadsThatNoMoveRelieves(t *testing.T) {
 		"followers serve the reads": {func(f *busyFleet) {
 			f.distort = func(o *topology.Observed) {
 				for i, l := range o.Groups[1].Loads {
-					topology.SetCost(&o.Groups[1].Loads[i], 0, topology.CostOf(l)*2/3)
+					o.Groups[1].Loads[i].SetCost(0, l.Cost()*2/3)
 				}
 			}
 		}, "30 % of a core"},

@@ -33,7 +33,7 @@ func countFreeLater(all topology.Maintenances, view *clusterView, voters []topol
 
 // addMaintenance adds until when a node is in maintenance, and what follows from that.
 func (x *Explanation) addMaintenance(s *topology.State, n topology.Node) {
-	if m, found := topology.Find(topology.MaintenancesOf(s), n.ID); found {
+	if m, found := topology.Find(s.Maintenances, n.ID); found {
 		x.addFact("it is %s; `flotilla node maintain %s --end` ends that sooner", m.Text(), n.Name)
 		x.addFact("until then other nodes lead its groups, it gets no new replicas, it is not replaced, and its failures do not count")
 	}
@@ -41,17 +41,17 @@ func (x *Explanation) addMaintenance(s *topology.State, n topology.Node) {
 
 // endMaintenances is a step of checkLaterPlans.
 func (f *future) endMaintenances() (Obstacle, bool) {
-	hadAny := len(topology.MaintenancesOf(&f.state)) > 0
-	topology.SetMaintenances(&f.state, nil)
+	hadAny := len(f.state.Maintenances) > 0
+	f.state.Maintenances = nil
 	return Obstacle{ObstacleBlocked, "maintenance", "the planner waits until no node is in maintenance"}, hadAny
 }
 
 // allowsChange reports whether the planner may give a group these members. It is stricter than checkChange, because it
 // also counts the other voters that are lost.
 func allowsChange(q topology.QuorumCheck, g topology.Group, members []shardmap.Member) bool {
-	if !slices.ContainsFunc(members, topology.MaintenancesOf(q.State).HasMember) {
+	if !slices.ContainsFunc(members, q.State.Maintenances.HasMember) {
 		return true
 	}
 	isLost := func(m shardmap.Member) bool { return q.WhyLost(g.ID, m) != "" }
-	return !topology.CostsMajority(g.Members, members, isLost) && topology.MaintenancesOf(q.State).CheckChange(g, members) == nil
+	return !topology.CostsMajority(g.Members, members, isLost) && q.State.Maintenances.CheckChange(g, members) == nil
 }

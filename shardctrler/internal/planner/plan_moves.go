@@ -60,12 +60,12 @@ func (view *clusterView) isLeavingDrainedNode(g topology.Group) bool {
 		return false
 	}
 	return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Learner }) ||
-		slices.ContainsFunc(view.liveCandidates, func(s CandidateNode) bool { return !topology.HasMember(g, s.ID) && view.hasRoom(s.ID, g.ID) })
+		slices.ContainsFunc(view.liveCandidates, func(s CandidateNode) bool { return !g.HasMember(s.ID) && view.hasRoom(s.ID, g.ID) })
 }
 
 // isDraining reports whether a node is up and being drained.
 func (view *clusterView) isDraining(id raft.NodeID) bool {
-	n, _ := topology.NodeOf(view.state, id)
+	n, _ := view.state.Node(id)
 	return n.State == shardmap.NodeDraining
 }
 

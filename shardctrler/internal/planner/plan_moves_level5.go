@@ -18,7 +18,7 @@ func (p *planner) planMovesByShard() {
 	if len(s.Configs) == 0 {
 		return
 	}
-	moving, missing, stalled := s.MovingShards(), topology.MissingShards(s), stalledGroups(s)
+	moving, missing, stalled := s.MovingShards(), s.MissingShards(), stalledGroups(s)
 	inFlight := 0
 	for _, m := range moving {
 		if !stalled[m.From] && !stalled[m.To] {

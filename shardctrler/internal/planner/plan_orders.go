@@ -23,7 +23,7 @@ type replicaSet struct {
 // followPlacement plans the next step of a group whose replicas an operator has decided about. It returns false if the
 // usual rules apply.
 func (p *planner) followPlacement(r replicaSet) bool {
-	placement := topology.PlacementOf(p.state, r.group.ID)
+	placement := p.state.Placement(r.group.ID)
 	if pin, isPending := placement.Pending(); isPending && r.moveReplica(p, pin) {
 		return true
 	}
@@ -59,9 +59,9 @@ func (r replicaSet) blockerOf(view *clusterView, pin topology.ReplicaPin) blocke
 	case r.learnerOn(pin.Node) >= 0:
 	case hasDamage(r.observed):
 		return blocker{wait: WaitsForRecovery, group: r.group.ID}
-	case topology.HasMember(r.group, pin.Node):
+	case r.group.HasMember(pin.Node):
 		return blocker{wait: WaitsForChange, group: r.group.ID}
-	case topology.MaintenancesOf(view.state).Has(pin.Node):
+	case view.state.Maintenances.Has(pin.Node):
 		return blocker{wait: WaitsForMaintenance, node: pin.Node}
 	case !view.isLive(pin.Node):
 		return blocker{wait: WaitsForNode, node: pin.Node}
@@ -75,11 +75,11 @@ func (r replicaSet) blockerOf(view *clusterView, pin topology.ReplicaPin) blocke
 // blockedConfigOrder returns the ordered move of a replica of the config group if it waits for its target, and otherwise
 // nothing. The queue omits that copy.
 func (view *clusterView) blockedConfigOrder() []Copy {
-	pin, isPending := topology.PlacementOf(view.state, raft.ConfigGroup).Pending()
+	pin, isPending := view.state.Placement(raft.ConfigGroup).Pending()
 	if !isPending || view.isLive(pin.Node) {
 		return nil
 	}
-	wait := topology.Choose(topology.MaintenancesOf(view.state).Has(pin.Node), WaitsForMaintenance, WaitsForNode)
+	wait := topology.Choose(view.state.Maintenances.Has(pin.Node), WaitsForMaintenance, WaitsForNode)
 	return []Copy{{Urgency: UrgencyOrder, Group: raft.ConfigGroup, Node: pin.Node, Wait: wait, WaitNode: pin.Node}}
 }
 

@@ -12,7 +12,7 @@ import (
 // This file has the planner's rules for nodes on probation. Such a node is the last choice, but is not ruled out,
 // because an unreliable replica or leader is better than none.
 
-func (view *clusterView) isTrusted(id raft.NodeID) bool { return topology.IsTrusted(view.state, id) }
+func (view *clusterView) isTrusted(id raft.NodeID) bool { return view.state.IsTrusted(id) }
 
 // trustedCandidates returns the candidates that are not on probation. If those are fewer than the needed number, it
 // adds candidates on probation until there are enough.
@@ -32,11 +32,11 @@ func (view *clusterView) trustedCandidates(candidates []CandidateNode, needed in
 func (view *clusterView) findUnfit() map[raft.NodeID]bool {
 	unfit, reliableNodes := make(map[raft.NodeID]bool), uint64(0)
 	for _, n := range view.state.Nodes {
-		switch record, onProbation := topology.ProbationOf(view.state, n.ID); {
+		switch record, onProbation := view.state.Probation(n.ID); {
 		case !onProbation && view.keepsReplicas(n.ID):
 			reliableNodes++
-		case topology.MaintenancesOf(view.state).Has(n.ID):
-		case onProbation && topology.LastFailureAt(record)-record.Since >= topology.ReplaceAfter(view.state.Policy).Milliseconds():
+		case view.state.Maintenances.Has(n.ID):
+		case onProbation && record.LastFailureAt()-record.Since >= topology.ReplaceAfter(view.state.Policy).Milliseconds():
 			unfit[n.ID] = true
 		}
 	}
@@ -58,19 +58,19 @@ func (view *clusterView) replacementLeader(g topology.Group, observed topology.O
 // warnOfProbations lists the nodes on probation for the status.
 func (p *planner) warnOfProbations() {
 	for _, record := range p.state.Failures {
-		if n, _ := topology.NodeOf(p.state, record.Node); topology.OnProbation(record) {
-			p.notes.Probations = append(p.notes.Probations, NodeWarning{n.ID, fmt.Sprintf("node %d (%s) is %s", n.ID, n.Name, topology.ProbationText(record))})
+		if n, _ := p.state.Node(record.Node); record.OnProbation() {
+			p.notes.Probations = append(p.notes.Probations, NodeWarning{n.ID, fmt.Sprintf("node %d (%s) is %s", n.ID, n.Name, record.ProbationText())})
 		}
 	}
 }
 
 // addProbation adds why a node is on probation, and what follows from that.
 func (x *Explanation) addProbation(p *planner, n topology.Node) {
-	record, onProbation := topology.ProbationOf(p.state, n.ID)
+	record, onProbation := p.state.Probation(n.ID)
 	if !onProbation {
 		return
 	}
-	x.addFact("it is %s", topology.ProbationText(record))
+	x.addFact("it is %s", record.ProbationText())
 	x.addFact("until then it leads groups and gets new replicas only if no other node can; each failure prolongs the probation")
 	switch replaceAfter := topology.ReplaceAfter(p.state.Policy); {
 	case p.unfit[n.ID]:

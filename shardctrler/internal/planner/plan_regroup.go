@@ -161,7 +161,7 @@ func (d demand) bestGroups(current, initial int) int {
 // regroup adds or removes groups, and reports whether it has planned that.
 func (p *planner) regroup() bool {
 	s := p.state
-	current, d := len(topology.ServingGroups(s)), p.demand()
+	current, d := len(s.ServingGroups()), p.demand()
 	if len(s.Config().Owners) == 0 || len(s.Doubts) > 0 || d.nodes < int(s.Policy.Replicas) || !p.allReported {
 		return false
 	}
@@ -234,7 +234,7 @@ func (p *planner) adviseOnGroups(d demand, current, want int) {
 
 // lostNewGroups returns the new groups that lost their nodes before they had a leader, and so will never have one.
 func (view *clusterView) lostNewGroups() (groups []raft.GroupID) {
-	for _, g := range topology.DataGroups(view.state) {
+	for _, g := range view.state.DataGroups() {
 		lost := 0
 		for _, m := range g.Members {
 			if !view.keepsReplicas(m.Node) && !view.isDraining(m.Node) {

@@ -35,7 +35,7 @@ type stableGroup struct {
 // planReplicas gives each group the replicas that it should have. From feature level 6 on, it leaves it to the queue to
 // add the learners of data groups.
 func (p *planner) planReplicas() {
-	for _, g := range topology.DataGroups(p.state) {
+	for _, g := range p.state.DataGroups() {
 		// From feature level 6 on, all swaps count before any is judged. Otherwise the node of a new learner could look
 		// too full to the plan that follows, which would remove the learner and add it again forever.
 		if p.pending[g.ID] || p.queue != nil {
@@ -84,7 +84,7 @@ func (p *planner) expectSwap(g topology.Group) {
 	outgoing := kept[size:]
 	switch {
 	case len(incoming) == 0:
-	case len(outgoing) > 0 || isAbandoned(topology.PlacementOf(p.state, g.ID), incoming[0]):
+	case len(outgoing) > 0 || isAbandoned(p.state.Placement(g.ID), incoming[0]):
 		for _, m := range incoming {
 			p.release(g.ID, m.Node)
 		}
@@ -114,11 +114,11 @@ func (view *clusterView) missingReplicas(g topology.Group) int {
 
 // keepsReplicas reports whether a node keeps the replicas that it has.
 func (view *clusterView) keepsReplicas(id raft.NodeID) bool {
-	n, ok := topology.NodeOf(view.state, id)
+	n, ok := view.state.Node(id)
 	switch {
 	case !ok || n.State == shardmap.NodeRemoved || n.Drain || view.unfit[id]:
 		return false
-	case topology.MaintenancesOf(view.state).Has(id):
+	case view.state.Maintenances.Has(id):
 	case n.State == shardmap.NodeDown:
 		return view.observedNode(id).Silent < allowedSilence(view, n)
 	}
@@ -183,7 +183,7 @@ func (view *clusterView) staysLearner(g topology.Group, m topology.ObservedMembe
 	switch {
 	case m.Stalled || view.isRepairOverdue(m) || isGone(g, m.Replica):
 		return false
-	case topology.MaintenancesOf(view.state).Has(m.Node):
+	case view.state.Maintenances.Has(m.Node):
 		// It could not become a voter for hours, and would keep a repair from using another node.
 		return false
 	case view.isLive(m.Node):
@@ -228,8 +228,8 @@ func (p *planner) shrink(g topology.Group, observed topology.ObservedGroup, kept
 	if _, canLead := p.successor(slices.DeleteFunc(slices.Clone(kept), func(m topology.ObservedMember) bool { return m.Node != g.Preferred })); canLead {
 		leader = g.Preferred
 	}
-	placement := topology.PlacementOf(p.state, g.ID)
-	inMaintenance := topology.MaintenancesOf(p.state).Has
+	placement := p.state.Placement(g.ID)
+	inMaintenance := p.state.Maintenances.Has
 	isAbsent := func(id raft.NodeID) bool { return !p.isLive(id) && !inMaintenance(id) }
 	// A node that has just returned is absent until the state records that.
 	isSilent := func(id raft.NodeID) bool { return isAbsent(id) && !p.observedNode(id).Alive }
@@ -258,9 +258,9 @@ func (view *clusterView) wantedSize(g topology.Group, voters []topology.Observed
 	// The config group shrinks here only if an operator drains or removes nodes, and no other nodes can take their
 	// replicas. (evenOutConfigZones may also shrink it, so that it survives the loss of a zone.) A node that is merely
 	// down may come back with its log.
-	keptVoters, freeNodes := 0, countFreeLater(topology.MaintenancesOf(view.state), view, voters)
+	keptVoters, freeNodes := 0, countFreeLater(view.state.Maintenances, view, voters)
 	for _, m := range voters {
-		if n, ok := topology.NodeOf(view.state, m.Node); ok && n.State != shardmap.NodeRemoved && !n.Drain {
+		if n, ok := view.state.Node(m.Node); ok && n.State != shardmap.NodeRemoved && !n.Drain {
 			keptVoters++
 		}
 	}
@@ -370,7 +370,7 @@ func votersThatStay(s *topology.State, voters, kept []topology.ObservedMember, m
 // unavailability ranks a node whose replica is leaving: 0 if the node runs, 1 if it is down, and 2 if it was removed.
 // If some such replicas must stay, those with the lowest rank do.
 func unavailability(s *topology.State, id raft.NodeID) int {
-	n, _ := topology.NodeOf(s, id)
+	n, _ := s.Node(id)
 	switch n.State {
 	case shardmap.NodeDraining, shardmap.NodeUp:
 		return 0

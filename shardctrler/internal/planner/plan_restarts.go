@@ -26,7 +26,7 @@ func (view *clusterView) findRestarting() map[raft.NodeID]bool {
 		observed := view.observedNode(n.ID)
 		isAway := !observed.Alive || n.State == shardmap.NodeDown
 		returnsSoon := isAway && observed.Silent < restartMax && view.isTrusted(n.ID)
-		if (returnsSoon || topology.MaintenancesOf(view.state).Has(n.ID)) && view.keepsReplicas(n.ID) && view.nodeUse(n.ID).replicaCount > 0 {
+		if (returnsSoon || view.state.Maintenances.Has(n.ID)) && view.keepsReplicas(n.ID) && view.nodeUse(n.ID).replicaCount > 0 {
 			restarting[n.ID] = true
 		}
 	}
@@ -35,12 +35,12 @@ func (view *clusterView) findRestarting() map[raft.NodeID]bool {
 
 // needsStandIns reports whether a node stays a preferred leader although it should not lead now.
 func (view *clusterView) needsStandIns(id raft.NodeID) bool {
-	return view.restarting[id] || (topology.IsSlow(view.state, id) && view.isLive(id) && view.isTrusted(id))
+	return view.restarting[id] || (view.state.IsSlow(id) && view.isLive(id) && view.isTrusted(id))
 }
 
 // whyAway says why a node needs stand-ins.
 func (view *clusterView) whyAway(id raft.NodeID) string {
-	if topology.MaintenancesOf(view.state).Has(id) {
+	if view.state.Maintenances.Has(id) {
 		return "in maintenance"
 	}
 	if view.restarting[id] {

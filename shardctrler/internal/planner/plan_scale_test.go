@@ -20,14 +20,14 @@ import (
 func TestGrowingCopiesEachByteAboutOnce(t *testing.T) {
 	all := machines(40, "abc", 2 /* cores */, 100*gb)
 	f := newFleet(t, topologytest.AutoGroups(1024), 10*gb, all[:3])
-	if groups := len(topology.DataGroups(f.state)); groups != 4 {
+	if groups := len(f.state.DataGroups()); groups != 4 {
 		t.Errorf("three nodes have %d groups, want 4", groups)
 	}
 	check := func(from, to int) {
 		t.Helper()
 		when, minCopies := fmt.Sprint(from, " to ", to), 3*(1-float64(min(from, to))/float64(max(from, to)))
 		copies := f.settleAndCountCopies()
-		t.Logf("%s nodes: %d groups, %.2f times the least copied", when, len(topology.DataGroups(f.state)), copies/minCopies)
+		t.Logf("%s nodes: %d groups, %.2f times the least copied", when, len(f.state.DataGroups()), copies/minCopies)
 		if copies > 1.3*minCopies {
 			t.Errorf("%s: the data was copied %.2f times, and %.2f would do", when, copies, minCopies)
 		}
@@ -60,8 +60,8 @@ func TestGroupsWaitForMoreNodes(t *testing.T) {
 	f := newFleet(t, topologytest.AutoGroups(256), gb, all[:3])
 	f.distort = func(o *topology.Observed) { o.Steady = joinWait - 1 }
 	f.join(all[3:]...)
-	if copies := f.settleAndCountCopies(); copies != 0 || len(topology.DataGroups(f.state)) != 4 {
-		t.Errorf("the data was copied %.2f times, and there are %d groups", copies, len(topology.DataGroups(f.state)))
+	if copies := f.settleAndCountCopies(); copies != 0 || len(f.state.DataGroups()) != 4 {
+		t.Errorf("the data was copied %.2f times, and there are %d groups", copies, len(f.state.DataGroups()))
 	}
 }
 
@@ -189,7 +189,7 @@ func TestADrainWithoutRoomIsRefused(t *testing.T) {
 // group.
 func TestAZoneIsAway(t *testing.T) {
 	f := newFleet(t, topologytest.AutoGroups(256), 200*gb, machines(9, "abc", 2 /* cores */, 100*gb))
-	groups := topology.ServingGroups(f.state)
+	groups := f.state.ServingGroups()
 	f.silence(time.Hour, inZone("c"))
 	if copies := f.settleAndCountCopies(); copies == 0 || copies > 0.56 {
 		t.Errorf("the data was copied %.2f times, want more than 0 and at most 0.56", copies)
@@ -200,7 +200,7 @@ func TestAZoneIsAway(t *testing.T) {
 	f.silence(0, inZone("c"))
 	f.settle()
 	f.checkEven("when it is back")
-	if current := topology.ServingGroups(f.state); !slices.Equal(current, groups) || len(f.notes.Warnings) > 0 {
+	if current := f.state.ServingGroups(); !slices.Equal(current, groups) || len(f.notes.Warnings) > 0 {
 		t.Errorf("after the zone has returned, the groups %v have become %v, and the warnings are %q; want no change and no warning", groups, current, f.notes.Warnings)
 	}
 }
@@ -209,7 +209,7 @@ func TestAZoneIsAway(t *testing.T) {
 func TestLeadersFollowCores(t *testing.T) {
 	ledCounts := func(f *fleet) []int {
 		counts := make([]int, 3)
-		for _, g := range topology.DataGroups(f.state) {
+		for _, g := range f.state.DataGroups() {
 			counts[g.Preferred-1]++
 		}
 		return counts
@@ -223,7 +223,7 @@ func TestLeadersFollowCores(t *testing.T) {
 // The cluster is even although a few hash tags have half of the data.
 func TestLargeShards(t *testing.T) {
 	f := newFleet(t, topologytest.AutoGroups(1024), 100*gb, machines(9, "abc", 2 /* cores */, 1000*gb))
-	for _, shard := range f.state.ShardsOf(topology.ServingGroups(f.state)[0])[:50] {
+	for _, shard := range f.state.ShardsOf(f.state.ServingGroups()[0])[:50] {
 		f.shardBytes[shard] = 2 * gb
 	}
 	f.settle()
@@ -269,8 +269,8 @@ func TestBalancingOff(t *testing.T) {
 	f := newFleet(t, topologytest.AutoGroups(256), gb, all[:3])
 	f.mustOrder(topology.Set{Name: topology.SettingBalancing})
 	f.join(all[3:]...)
-	if copies := f.settleAndCountCopies(); copies != 0 || len(topology.DataGroups(f.state)) != 4 {
-		t.Errorf("the data was copied %.2f times, and there are %d groups", copies, len(topology.DataGroups(f.state)))
+	if copies := f.settleAndCountCopies(); copies != 0 || len(f.state.DataGroups()) != 4 {
+		t.Errorf("the data was copied %.2f times, and there are %d groups", copies, len(f.state.DataGroups()))
 	}
 	f.silence(time.Hour, func(n topology.Node) bool { return n.ID == 3 })
 	// A repair whose zone was busy goes to another zone first, and is moved back later.
@@ -289,8 +289,8 @@ func TestLeaderZone(t *testing.T) {
 	f := newFleet(t, topologytest.AutoGroups(256), gb, machines(9, "abc", 2 /* cores */, 100*gb))
 	leadersByZone := func() map[string]int {
 		led := make(map[string]int)
-		for _, g := range topology.DataGroups(f.state) {
-			n, _ := topology.NodeOf(f.state, f.leader(g.ID))
+		for _, g := range f.state.DataGroups() {
+			n, _ := f.state.Node(f.leader(g.ID))
 			led[n.Zone]++
 		}
 		return led
@@ -314,8 +314,8 @@ func TestLeaderZone(t *testing.T) {
 // With a fixed number of groups, the planner only gives advice. An order to add a group makes the number fixed.
 func TestAFixedNumberOfGroups(t *testing.T) {
 	f := newFleet(t, fixedGroups(4), gb, machines(12, "abc", 2 /* cores */, 100*gb))
-	if len(topology.DataGroups(f.state)) != 4 || len(f.notes.Advice) != 1 || !strings.Contains(f.notes.Advice[0], "should have 24") {
-		t.Errorf("there are %d groups, and the advice is %q", len(topology.DataGroups(f.state)), f.notes.Advice)
+	if len(f.state.DataGroups()) != 4 || len(f.notes.Advice) != 1 || !strings.Contains(f.notes.Advice[0], "should have 24") {
+		t.Errorf("there are %d groups, and the advice is %q", len(f.state.DataGroups()), f.notes.Advice)
 	}
 	f.mustOrder(topology.Set{Name: topology.SettingGroups, Number: 1})
 	f.settle()
@@ -326,8 +326,8 @@ func TestAFixedNumberOfGroups(t *testing.T) {
 	}
 	f.mustOrder(add)
 	f.settle()
-	if f.state.Policy.AutoGroups || len(topology.DataGroups(f.state)) != 25 || len(f.notes.Advice) > 0 {
-		t.Errorf("there are %d groups with %+v, and the advice is %q", len(topology.DataGroups(f.state)), f.state.Policy, f.notes.Advice)
+	if f.state.Policy.AutoGroups || len(f.state.DataGroups()) != 25 || len(f.notes.Advice) > 0 {
+		t.Errorf("there are %d groups with %+v, and the advice is %q", len(f.state.DataGroups()), f.state.Policy, f.notes.Advice)
 	}
 }
 
@@ -348,7 +348,7 @@ func TestNewGroupsLoseTheirNodes(t *testing.T) {
 func TestPartnersAreFewButNotTwo(t *testing.T) {
 	f := newFleet(t, topologytest.AutoGroups(4096), gb, machines(60, "abc", 16 /* cores */, 100*gb))
 	all := make(partnerSets)
-	for _, g := range topology.DataGroups(f.state) {
+	for _, g := range f.state.DataGroups() {
 		all.add(nodesOf(g.Members))
 	}
 	var counts []int
@@ -356,7 +356,7 @@ func TestPartnersAreFewButNotTwo(t *testing.T) {
 		counts = append(counts, len(p))
 	}
 	if slices.Min(counts) < 4 || slices.Max(counts) > 2*partnersWanted {
-		t.Errorf("with %d groups, nodes have %d to %d partners", len(topology.DataGroups(f.state)), slices.Min(counts), slices.Max(counts))
+		t.Errorf("with %d groups, nodes have %d to %d partners", len(f.state.DataGroups()), slices.Min(counts), slices.Max(counts))
 	}
 }
 
@@ -420,11 +420,11 @@ func simulateYear(t *testing.T, seed uint64, nodes int, shards uint64) {
 		when := fmt.Sprintf("event %d, %s", event, description)
 		f.checkZones(when)
 		f.checkDisks(when)
-		if len(topology.DataGroups(f.state)) < len(liveCandidates()) {
-			t.Fatalf("%s: %d nodes have %d groups, want at least one group for each node", when, len(liveCandidates()), len(topology.DataGroups(f.state)))
+		if len(f.state.DataGroups()) < len(liveCandidates()) {
+			t.Fatalf("%s: %d nodes have %d groups, want at least one group for each node", when, len(liveCandidates()), len(f.state.DataGroups()))
 		}
 	}
-	t.Logf("%d nodes, %d groups, %d GiB; %d operations", len(liveCandidates()), len(topology.DataGroups(f.state)), f.dataBytes()/gb, f.plannedCount)
+	t.Logf("%d nodes, %d groups, %d GiB; %d operations", len(liveCandidates()), len(f.state.DataGroups()), f.dataBytes()/gb, f.plannedCount)
 }
 
 // checkDisks checks that no disk is beyond the limit. The data must fit into each zone.
@@ -446,7 +446,7 @@ func BenchmarkPlan(b *testing.B) {
 			b.Fatalf("the plan for a cluster at rest is %v, want no operation", planned)
 		}
 	}
-	b.ReportMetric(float64(len(topology.DataGroups(f.state))), "groups")
+	b.ReportMetric(float64(len(f.state.DataGroups())), "groups")
 }
 
 func TestZonesAreMendedWhileBalancingIsOff(t *testing.T) {
@@ -513,7 +513,7 @@ func TestAGroupKeepsItsLeaderDuringACopy(t *testing.T) {
 	f, _ := newCopyingFleet(t)
 	g := f.state.Groups[1]
 	other := g.Members[slices.IndexFunc(g.Members, func(m shardmap.Member) bool {
-		n, _ := topology.NodeOf(f.state, m.Node)
+		n, _ := f.state.Node(m.Node)
 		return !m.Learner && !n.Drain && m.Node != g.Preferred
 	})].Node
 	f.leaders[g.ID] = other

@@ -17,7 +17,7 @@ import (
 func (f *fleet) checkGroups(when string, want int) {
 	f.t.Helper()
 	f.settle()
-	if groups, used := len(topology.DataGroups(f.state)), len(topology.ShardCounts(f.state)); groups != want || used != want {
+	if groups, used := len(f.state.DataGroups()), len(f.state.ShardCounts()); groups != want || used != want {
 		f.t.Fatalf("%s: %d of %d groups have shards, want %d; %+v", when, used, groups, want, f.notes)
 	}
 }

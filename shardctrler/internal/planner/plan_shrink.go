@@ -28,7 +28,7 @@ type removableGroup struct {
 
 // meanGroupWeight returns the mean weight of the serving groups.
 func (view *clusterView) meanGroupWeight() (weight float64) {
-	serving := topology.ServingGroups(view.state)
+	serving := view.state.ServingGroups()
 	for _, id := range serving {
 		weight += view.groupUse(id).weight
 	}
@@ -70,12 +70,12 @@ func (view *clusterView) groupsToRemove(n int) (groups []raft.GroupID) {
 
 func (view *clusterView) removableGroups() (groups []*removableGroup) {
 	config, pinned := view.state.Config(), make(map[raft.GroupID]bool)
-	for _, shard := range topology.FixedShards(&view.state.Holds, config.Pinned) {
+	for _, shard := range view.state.Holds.FixedShards(config.Pinned) {
 		pinned[config.Owners[shard]] = true
 	}
 	filledWeight := filledShare * view.meanGroupWeight()
-	for _, g := range topology.DataGroups(view.state) {
-		if g.Leaving || pinned[g.ID] || len(topology.PlacementOf(view.state, g.ID).Pins) > 0 {
+	for _, g := range view.state.DataGroups() {
+		if g.Leaving || pinned[g.ID] || len(view.state.Placement(g.ID).Pins) > 0 {
 			continue
 		}
 		filled := min(1, view.groupUse(g.ID).servedWeight/filledWeight)
@@ -101,7 +101,7 @@ func (p *planner) removeGroups(groups []raft.GroupID, reason string) bool {
 		_, found := slices.BinarySearch(groups, id)
 		return found
 	}
-	config, remaining := p.state.Config(), slices.DeleteFunc(topology.ServingGroups(p.state), isRemoved)
+	config, remaining := p.state.Config(), slices.DeleteFunc(p.state.ServingGroups(), isRemoved)
 	owners := topology.OwnersInPlace(p.state, config.Owners, remaining)
 	d := p.shardBalancerFrom(owners)
 	// The remaining groups grow in proportion, which reverses addGroups.

@@ -20,21 +20,21 @@ import (
 // A slow leader delays every request, so it hands over anyway, but not to a node that was found slow during the same
 // copy. The copy itself may make each leader slow in turn, and would then never end.
 func copyForbidsTransfer(s *topology.State, observed topology.ObservedGroup, to raft.NodeID) bool {
-	target, _ := topology.Find(topology.SpeedsOf(s), to)
+	target, _ := topology.Find(s.Speeds, to)
 	return slices.ContainsFunc(observed.Members, func(m topology.ObservedMember) bool {
 		isBeingCopied := m.Learner && !isCaughtUp(m) && !m.Stalled
-		return isBeingCopied && (!topology.IsSlow(s, observed.Leader) || slices.Contains(target.SlowDuring, topology.LearnerID{Group: observed.ID, Replica: m.Replica}))
+		return isBeingCopied && (!s.IsSlow(observed.Leader) || slices.Contains(target.SlowDuring, topology.LearnerID{Group: observed.ID, Replica: m.Replica}))
 	})
 }
 
 // CampaignsLast reports whether a node should let other nodes win elections.
 func CampaignsLast(s *topology.State, id raft.NodeID) bool {
-	return topology.SpeedAsLeader(s, id) != topology.Fast || topology.MaintenancesOf(s).Has(id)
+	return topology.SpeedAsLeader(s, id) != topology.Fast || s.Maintenances.Has(id)
 }
 
 // seemsSlow reports whether a node is slow, or will be called so if its round trips stay as they are.
 func (view *clusterView) seemsSlow(id raft.NodeID) bool {
-	return topology.IsSlow(view.state, id) || slices.Contains(topology.SeemSlow(view.observed), id)
+	return view.state.IsSlow(id) || slices.Contains(view.observed.SeemSlow, id)
 }
 
 // fasterLeader returns a faster node that can take over a group now. It serves the config group, for which the planner
@@ -51,8 +51,8 @@ func (view *clusterView) fasterLeader(g topology.Group, observed topology.Observ
 
 // warnOfSlowNodes lists the slow nodes for the status.
 func (p *planner) warnOfSlowNodes() {
-	for _, r := range topology.SpeedsOf(p.state) {
-		if n, _ := topology.NodeOf(p.state, r.Verdict.Node); r.Verdict.Speed == topology.Slow && n.State != shardmap.NodeDown {
+	for _, r := range p.state.Speeds {
+		if n, _ := p.state.Node(r.Verdict.Node); r.Verdict.Speed == topology.Slow && n.State != shardmap.NodeDown {
 			p.notes.SlowNodes = append(p.notes.SlowNodes, NodeWarning{n.ID, fmt.Sprintf("node %d (%s) is slow: %s; other nodes lead its groups until it has been well for %v",
 				n.ID, n.Name, topology.SpeedFigures(r.Verdict), calmTimeOf(r))})
 		}
@@ -61,7 +61,7 @@ func (p *planner) warnOfSlowNodes() {
 
 // addSpeed adds the verdict on a node, and its present figures.
 func (x *Explanation) addSpeed(p *planner, id raft.NodeID) {
-	r, _ := topology.Find(topology.SpeedsOf(p.state), id)
+	r, _ := topology.Find(p.state.Speeds, id)
 	since := topology.TimeText(r.Since / 1000 * 1000)
 	switch {
 	case r.Verdict.Speed == topology.Slow:
@@ -73,7 +73,7 @@ func (x *Explanation) addSpeed(p *planner, id raft.NodeID) {
 		x.addFact("it was found distant at %s: %s", since, topology.SpeedFigures(r.Verdict))
 		x.addFact("a distant node leads groups only if it is in the leader-zone, if an operator chooses it, or if no nearer node can")
 	}
-	st := topology.StandingsOf(p.observed)[id]
+	st := p.observed.Standings[id]
 	if st == nil || len(st.Rivals) == 0 {
 		return
 	}

@@ -68,7 +68,7 @@ func (p *planner) moveReplicaAway(from CandidateNode, groups []stableGroup, cand
 		for _, stable := range groupsByZone[to.Zone] {
 			id := stable.group.ID
 			fits := p.isTrusted(to.ID) && target.incomingReplicas < incomingMax && target.roomForBalance() >= p.bytesOf(id)
-			isAllowed := !topology.HasMember(stable.group, to.ID) && allowsBalancing(topology.PlacementOf(p.state, id), from.ID, to.ID)
+			isAllowed := !stable.group.HasMember(to.ID) && allowsBalancing(p.state.Placement(id), from.ID, to.ID)
 			if fits && isAllowed && (urgent || makesMoreEven(source, target, p.groupUse(id).replicaWeight)) && p.queue.admitsBalancing(id, to.ID) {
 				reason := fmt.Sprintf("node %d has %s, and node %d has %s", from.ID, p.holdingsText(from.ID), to.ID, p.holdingsText(to.ID))
 				p.release(id, from.ID)
@@ -134,7 +134,7 @@ func (p *planner) swap(g topology.Group, observed topology.ObservedGroup, kept [
 // one that an operator has named. Otherwise it prefers a damaged voter, then one in a crowded zone, then the one on the
 // fullest node. A pinned voter leaves only for the first two reasons. The second result reports whether the zones improve.
 func (view *clusterView) voterToReplace(id raft.GroupID, learner topology.ObservedMember, kept []topology.ObservedMember) (outgoing topology.ObservedMember, evensZones bool) {
-	zone, placement := view.zoneOf(learner), topology.PlacementOf(view.state, id)
+	zone, placement := view.zoneOf(learner), view.state.Placement(id)
 	pin, _ := placement.Pending()
 	if i := slices.IndexFunc(kept, func(m topology.ObservedMember) bool { return m.Node == pin.From }); i >= 0 && pin.Node == learner.Node {
 		return kept[i], false

@@ -22,7 +22,7 @@ type undoStep struct {
 // unfilledGroups returns the groups that still wait for much of their data.
 func (u undoStep) unfilledGroups() []raft.GroupID {
 	meanWeight := u.meanGroupWeight()
-	return slices.DeleteFunc(topology.ServingGroups(u.state), func(id raft.GroupID) bool {
+	return slices.DeleteFunc(u.state.ServingGroups(), func(id raft.GroupID) bool {
 		return u.groupUse(id).servedWeight >= filledShare*min(meanWeight, u.groupUse(id).weight)
 	})
 }
@@ -90,7 +90,7 @@ type groupData struct {
 
 // dataInPlace returns the data of each serving group. undoGrowth reads that once for each number of groups.
 func (u undoStep) dataInPlace() (groups []groupData) {
-	for _, id := range topology.ServingGroups(u.state) {
+	for _, id := range u.state.ServingGroups() {
 		g, _ := u.state.Group(id)
 		groups = append(groups, groupData{id, u.groupUse(id).servedWeight, float64(int(u.state.Policy.Replicas) - u.missingReplicas(g))})
 	}
@@ -115,7 +115,7 @@ func (u undoStep) undoRemoval(want int) bool {
 		return false
 	}
 	b, kept := topology.Rebalance{Config: config.Num}, make(map[raft.GroupID]bool)
-	fixed := topology.FixedShards(&u.state.Holds, config.Pinned)
+	fixed := u.state.Holds.FixedShards(config.Pinned)
 	for i, assignment := range u.state.Shards {
 		g, _ := u.state.Group(assignment.Group)
 		if _, isFixed := slices.BinarySearch(fixed, shardmap.ShardID(i)); g.Leaving && !isFixed && u.missingReplicas(g) == 0 {
@@ -123,7 +123,7 @@ func (u undoStep) undoRemoval(want int) bool {
 			kept[g.ID] = true
 		}
 	}
-	groups := len(topology.ServingGroups(u.state)) + len(kept)
+	groups := len(u.state.ServingGroups()) + len(kept)
 	if len(kept) == 0 || (groups > want && !u.suits(u.need, groups)) {
 		return false
 	}

@@ -42,7 +42,7 @@ func newPlanWorld(t *rapid.T) *planWorld {
 }
 
 func (w *planWorld) alive(id raft.NodeID) bool {
-	n, ok := topology.NodeOf(w.State, id)
+	n, ok := w.State.Node(id)
 	return ok && !w.dead[id] && n.State != shardmap.NodeRemoved
 }
 
@@ -282,7 +282,7 @@ func (w *planWorld) checkFewestMoves(c topology.Command, before, after topology.
 	if after.Num != before.Num+1 {
 		w.Fatalf("%T makes config %d after config %d", c, after.Num, before.Num)
 	}
-	groups := topology.ServingGroups(w.State)
+	groups := w.State.ServingGroups()
 	countsBefore, countsAfter, moved := make(map[raft.GroupID]int), make(map[raft.GroupID]int), 0
 	for shard, g := range after.Owners {
 		countsBefore[before.Owners[shard]]++

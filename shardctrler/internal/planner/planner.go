@@ -72,7 +72,7 @@ type stepResults struct {
 func newPlanner(s *topology.State, o topology.Observed) *planner {
 	o = atLevel(o, s)
 	p := new(planner)
-	p.clusterView = clusterView{state: s, observed: o, layout: layoutOf(s, o), allReported: true, tooManyDown: topology.TooManyDown(s)}
+	p.clusterView = clusterView{state: s, observed: o, layout: layoutOf(s, o), allReported: true, tooManyDown: s.TooManyDown()}
 	p.stepResults = stepResults{pending: groupsWithPending(s), losesShards: make(map[raft.GroupID]bool), newPreferred: make(map[raft.GroupID]bool)}
 	p.expectedToLeave = make(map[raft.GroupID][]raft.NodeID)
 	p.unfit = p.findUnfit()
@@ -83,7 +83,7 @@ func newPlanner(s *topology.State, o topology.Observed) *planner {
 	}
 	p.restarting = p.findRestarting()
 	for _, n := range s.Nodes {
-		if n.State == shardmap.NodeUp && p.observedNode(n.ID).Alive && !p.unfit[n.ID] && !topology.MaintenancesOf(s).Has(n.ID) {
+		if n.State == shardmap.NodeUp && p.observedNode(n.ID).Alive && !p.unfit[n.ID] && !s.Maintenances.Has(n.ID) {
 			p.liveCandidates = append(p.liveCandidates, CandidateNode{ID: n.ID, Zone: n.Zone, Load: p.nodeUse(n.ID).replicaCount})
 			p.allReported = p.allReported && p.hasReported(n.ID)
 		}
@@ -155,7 +155,7 @@ func (view *clusterView) observedNode(id raft.NodeID) topology.ObservedNode {
 }
 
 func (view *clusterView) observedGroup(id raft.GroupID) (topology.ObservedGroup, bool) {
-	return topology.ObservedGroupOf(&view.observed, id)
+	return view.observed.Group(id)
 }
 
 // candidatesOf returns the nodes of members.

@@ -43,7 +43,7 @@ func (f *fleet) wantOnProbation(want ...raft.NodeID) {
 	f.t.Helper()
 	var got []raft.NodeID
 	for _, r := range f.state.Failures {
-		if topology.OnProbation(r) {
+		if r.OnProbation() {
 			got = append(got, r.Node)
 		}
 	}

@@ -38,7 +38,7 @@ func allShardsLocated(s *topology.State) bool {
 	if len(s.Doubts) == 0 {
 		return true
 	}
-	return len(topology.MissingShards(s)) == 0 && !slices.ContainsFunc(s.Shards, func(assignment shardmap.Assignment) bool {
+	return len(s.MissingShards()) == 0 && !slices.ContainsFunc(s.Shards, func(assignment shardmap.Assignment) bool {
 		return assignment.Group == 0 || s.Unsettled(assignment.Group)
 	})
 }

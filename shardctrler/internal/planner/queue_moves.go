@@ -29,11 +29,11 @@ type moveQueue struct {
 func (q *moveQueue) urgencyOf(shard shardmap.ShardID, from, to raft.GroupID) Urgency {
 	s := q.state
 	config := s.Config()
-	if _, pinned := slices.BinarySearch(config.Pinned, shard); pinned && topology.OwnerOf(&config, shard) == to {
+	if _, pinned := slices.BinarySearch(config.Pinned, shard); pinned && config.Owner(shard) == to {
 		return UrgencyOrder
 	}
 	source, _ := s.Group(from)
-	isOnDrainedNode := func(m shardmap.Member) bool { n, _ := topology.NodeOf(s, m.Node); return n.Drain }
+	isOnDrainedNode := func(m shardmap.Member) bool { n, _ := s.Node(m.Node); return n.Drain }
 	// Only an operator removes groups while their number is fixed.
 	if source.Leaving && (!s.Policy.AutoGroups || slices.ContainsFunc(source.Members, isOnDrainedNode)) {
 		return UrgencyDrain
@@ -106,7 +106,7 @@ func (q *moveQueue) stallOf(c *Copy) blocker {
 
 // collectUnrecorded adds the shards that are not in their assigned groups, and have no move yet.
 func (q *moveQueue) collectUnrecorded() {
-	moving, missing := q.state.MovingShards(), topology.MissingShards(q.state)
+	moving, missing := q.state.MovingShards(), q.state.MissingShards()
 	damagedShards := 0
 	for _, r := range q.routes {
 		to, exists := q.state.Group(r.to)

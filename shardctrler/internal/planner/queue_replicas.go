@@ -36,7 +36,7 @@ type queuedGroup struct {
 // collect adds the learners to the queue, and the replicas that groups lack.
 func (q *replicaQueue) collect() {
 	q.byGroup = make(map[raft.GroupID]*queuedGroup)
-	for _, g := range topology.DataGroups(q.state) {
+	for _, g := range q.state.DataGroups() {
 		if g.Born {
 			q.collectGroup(g)
 		}
@@ -51,7 +51,7 @@ func (q *replicaQueue) collectGroup(g topology.Group) {
 	group.voters = voters
 	group.kept = slices.DeleteFunc(slices.Clone(voters), func(m topology.ObservedMember) bool { return !q.keepsVoter(observed, m) })
 	needs := q.needsOf(group)
-	pin, isOrdered := topology.PlacementOf(q.state, g.ID).Pending()
+	pin, isOrdered := q.state.Placement(g.ID).Pending()
 	if len(needs)+len(learners) == 0 && !isOrdered {
 		return
 	}
@@ -322,7 +322,7 @@ func (q *replicaQueue) bestTarget(g *queuedGroup, c *Copy) raft.NodeID {
 func (q *replicaQueue) targetsFor(g *queuedGroup) []CandidateNode {
 	candidates := q.candidatesWithRoom(g.ID, slices.Concat(g.voters, g.learners))
 	// A node whose learner is being removed can get a new one only afterwards.
-	return q.trustedCandidates(slices.DeleteFunc(candidates, func(s CandidateNode) bool { return topology.HasMember(g.Group, s.ID) }), 1)
+	return q.trustedCandidates(slices.DeleteFunc(candidates, func(s CandidateNode) bool { return g.Group.HasMember(s.ID) }), 1)
 }
 
 // lackOfTargets says why no node can take a replica. If a repair lacks only the room that less urgent copies have
@@ -331,14 +331,14 @@ func (q *replicaQueue) lackOfTargets(g *queuedGroup, c *Copy) blocker {
 	var shortfalls []shortfall
 	for _, s := range q.liveCandidates {
 		isOnNode := func(m topology.ObservedMember) bool { return m.Node == s.ID }
-		if topology.HasMember(g.Group, s.ID) || slices.ContainsFunc(g.learners, isOnNode) || !q.hasReported(s.ID) {
+		if g.Group.HasMember(s.ID) || slices.ContainsFunc(g.learners, isOnNode) || !q.hasReported(s.ID) {
 			continue
 		}
 		shortfalls = append(shortfalls, shortfall{s.ID, q.bytesOf(g.ID) - q.nodeUse(s.ID).roomNow()})
 	}
 	if len(shortfalls) == 0 {
-		for _, m := range topology.MaintenancesOf(q.state) {
-			if !topology.HasMember(g.Group, m.Node) && q.keepsReplicas(m.Node) {
+		for _, m := range q.state.Maintenances {
+			if !g.Group.HasMember(m.Node) && q.keepsReplicas(m.Node) {
 				return blocker{wait: WaitsForMaintenance, node: m.Node}
 			}
 		}
@@ -378,7 +378,7 @@ func (q *replicaQueue) planChanges() {
 			}
 		}
 	}
-	for _, g := range topology.DataGroups(q.state) {
+	for _, g := range q.state.DataGroups() {
 		change(q.byGroup[g.ID])
 	}
 }

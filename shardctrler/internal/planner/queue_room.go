@@ -88,7 +88,7 @@ func (q *moveQueue) planYields() {
 	var moves []topology.OperationID
 	for _, c := range slices.Backward(q.copies) {
 		m, _ := q.state.Move(c.Move)
-		if topology.MayYield(m) && q.room.byMove[c.Move] > 0 && slices.ContainsFunc(q.groupUse(c.Group).nodes, lacksRoom) {
+		if m.MayYield() && q.room.byMove[c.Move] > 0 && slices.ContainsFunc(q.groupUse(c.Group).nodes, lacksRoom) {
 			moves = append(moves, c.Move)
 			giveBack(c)
 		}

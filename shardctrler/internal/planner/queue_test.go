@@ -150,7 +150,7 @@ func (f *slowFleet) addGroups(n int) {
 // orderBeside orders a shard that is not due to move to take the same route as the copy c.
 func (f *slowFleet) orderBeside(c Copy) shardmap.ShardID {
 	shards := f.state.ShardsOf(c.From)
-	shard := shards[slices.IndexFunc(shards, func(s shardmap.ShardID) bool { return topology.Owners(f.state)[s] == c.From })]
+	shard := shards[slices.IndexFunc(shards, func(s shardmap.ShardID) bool { return f.state.Owners()[s] == c.From })]
 	f.mustOrder(topology.OrderMove{Shard: shard, To: c.Group})
 	return shard
 }
@@ -219,7 +219,7 @@ func TestRepairsDisplaceADrain(t *testing.T) {
 
 // groupsOn counts the data groups that have a replica on a node.
 func (f *slowFleet) groupsOn(node raft.NodeID) int {
-	return len(slices.DeleteFunc(slices.Clone(topology.DataGroups(f.state)), func(g topology.Group) bool { return !topology.HasMember(g, node) }))
+	return len(slices.DeleteFunc(slices.Clone(f.state.DataGroups()), func(g topology.Group) bool { return !g.HasMember(node) }))
 }
 
 func TestRepairsDisplaceShardMoves(t *testing.T) {
@@ -328,7 +328,7 @@ func TestAnOrderedReplicaDisplacesADrain(t *testing.T) {
 	if drains := copiesWhere(f.rest(), onNewNode, runs); len(drains) != incomingMax {
 		t.Fatalf("the new node receives %+v", drains)
 	}
-	g := f.state.Groups[slices.IndexFunc(f.state.Groups, func(g topology.Group) bool { return g.ID != raft.ConfigGroup && !topology.HasMember(g, 4) })]
+	g := f.state.Groups[slices.IndexFunc(f.state.Groups, func(g topology.Group) bool { return g.ID != raft.ConfigGroup && !g.HasMember(4) })]
 	f.mustOrder(topology.MoveReplica{Group: g.ID, From: g.Members[0].Node, To: 5})
 	queue := copiesWhere(f.rest(), onNewNode)
 	if len(queue) != 3 || queue[0].Group != g.ID || queue[0].Urgency != UrgencyOrder || !runs(queue[0]) || !runs(queue[1]) || !queue[2].Held {
@@ -580,7 +580,7 @@ func TestAnOrderDisplacesStalledBalancing(t *testing.T) {
 	f.addGroups(1)
 	f.stall()
 	from := f.rest()[0].From
-	staying := slices.DeleteFunc(f.state.ShardsOf(from), func(s shardmap.ShardID) bool { return topology.Owners(f.state)[s] != from })
+	staying := slices.DeleteFunc(f.state.ShardsOf(from), func(s shardmap.ShardID) bool { return f.state.Owners()[s] != from })
 	f.orderShards(staying[:2], 2+3-from)
 	if queue := f.rest(); len(copiesWhere(queue, isFor(UrgencyOrder), runs)) != 2 {
 		t.Errorf("the queue begins with %+v", queue[:4])

@@ -85,7 +85,7 @@ type reliefSearch struct {
 
 func (p *planner) newReliefSearch(waits reliefWaits) *reliefSearch {
 	s := &reliefSearch{clusterView: &p.clusterView, model: p.loads, waits: waits, fixed: make(map[shardmap.ShardID]bool)}
-	for _, shard := range topology.FixedShards(&p.state.Holds, p.state.Config().Pinned) {
+	for _, shard := range p.state.Holds.FixedShards(p.state.Config().Pinned) {
 		s.fixed[shard] = true
 	}
 	for _, r := range p.routes {
@@ -96,7 +96,7 @@ func (p *planner) newReliefSearch(waits reliefWaits) *reliefSearch {
 	for shard := range p.state.MovingShards() {
 		s.fixed[shard] = true
 	}
-	for _, id := range topology.ServingGroups(p.state) {
+	for _, id := range p.state.ServingGroups() {
 		group, _ := p.state.Group(id)
 		if g := s.model.group(id); p.allRespond(group) && waits.mayTake(group) && p.mayAssign(g.nodes, g.nodes, 0, p.sizes.usualBytes) {
 			s.targets = append(s.targets, g)
@@ -143,7 +143,7 @@ func (s *reliefSearch) candidates(b bottleneck) (moves []reliefMove) {
 		}
 		observed, _ := s.observedGroup(g.ID)
 		for _, l := range topology.ServedShardLoads(s.state.Shards, g.ID, observed.Loads) {
-			m := reliefMove{load: l, work: topology.WorkOf(l), bytes: s.sizes.bytes[l.Shard], from: g}
+			m := reliefMove{load: l, work: l.Work(), bytes: s.sizes.bytes[l.Shard], from: g}
 			m.yield = float64(min(needed, b.share(m.work, g))) / float64(m.bytes+moveOverhead)
 			if m.yield > 0 && !s.fixed[l.Shard] {
 				moves = append(moves, m)

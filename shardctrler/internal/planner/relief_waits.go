@@ -98,7 +98,7 @@ func (w reliefWaits) ofOthers(r shardRelief) string {
 		if blocked := cmp.Or(w.blockerOf(m.from.ID), w.blockerOf(m.to.ID)); blocked.wait != Runs {
 			var c Copy
 			c.waitFor(blocked)
-			return WaitOf(c).Show(topology.NamesIn(w.queue.state))
+			return WaitOf(c).Show(w.queue.state.Names())
 		}
 	}
 	i := slices.IndexFunc(r.moves, func(m reliefMove) bool { g, _ := w.queue.state.Group(m.to.ID); return !w.mayTake(g) })

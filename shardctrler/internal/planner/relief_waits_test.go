@@ -19,7 +19,7 @@ func (f *busyFleet) startEndlessMove(from, to raft.GroupID) topology.Move {
 	f.stuck = append(f.stuck, shard)
 	f.mustOrder(topology.OrderMove{Shard: shard, To: to})
 	f.run(f.tick)
-	m, _ := topology.MoveOf(f.state, shard)
+	m, _ := f.state.MoveOfShard(shard)
 	if !m.Begun {
 		f.t.Fatalf("the move has not begun: %+v", m)
 	}
@@ -33,8 +33,8 @@ func (f *busyFleet) nodesOf(id raft.GroupID) []raft.NodeID {
 
 // apartFrom returns the groups that have no replica on a node.
 func (f *fleet) apartFrom(node raft.NodeID) (groups []raft.GroupID) {
-	for _, g := range topology.DataGroups(f.state) {
-		if !topology.HasMember(g, node) {
+	for _, g := range f.state.DataGroups() {
+		if !g.HasMember(node) {
 			groups = append(groups, g.ID)
 		}
 	}
@@ -103,7 +103,7 @@ func TestANodeIsRelievedOnceItsOwnGroupsAreQuiet(t *testing.T) {
 		f := newBusyFleet(t, topology.Init{Shards: 128, Replicas: 3, Groups: 16}, 128*mb, machines(9, "abc", 1 /* cores */, 100*gb))
 		hot := f.leader(2)
 		others := f.apartFrom(hot)
-		own := slices.DeleteFunc(topology.ServingGroups(f.state), func(id raft.GroupID) bool { return id == 2 || slices.Contains(others, id) })
+		own := slices.DeleteFunc(f.state.ServingGroups(), func(id raft.GroupID) bool { return id == 2 || slices.Contains(others, id) })
 		f.startEndlessMove(others[0], topology.Choose(isRelated, own[0], others[1]))
 		f.spread(f.writes, 2, 0.6)
 		f.otherWork[hot] = 0.3
@@ -233,10 +233,10 @@ func TestAReliefDoesNotMakeAnOrderCountAsBalancing(t *testing.T) {
 	if g, _ := f.state.Group(2); !g.Leaving {
 		t.Error("turning balancing off has withdrawn the order")
 	}
-	m, _ := topology.MoveOf(f.state, f.stuck[0])
+	m, _ := f.state.MoveOfShard(f.stuck[0])
 	f.mustOrder(topology.ReportMove{Move: m.ID, State: topology.MoveCancelled, Bytes: -1})
 	f.run(f.tick)
-	if m, _ = topology.MoveOf(f.state, f.stuck[0]); !strings.HasSuffix(m.Reason, order.Reason) {
+	if m, _ = f.state.MoveOfShard(f.stuck[0]); !strings.HasSuffix(m.Reason, order.Reason) {
 		t.Errorf("a move of the order is recorded again with the reason %q", m.Reason)
 	}
 }

@@ -41,7 +41,7 @@ func replayOrder(d *topology.Decision, inputs topology.Scene) (difference string
 	if refusal, ok := answers[0].(error); ok {
 		return fmt.Sprintf("the order would be refused: %v", refusal), nil
 	}
-	if topology.DigestOf(after) != d.Digest {
+	if after.Digest() != d.Digest {
 		return "the order would lead to another state", nil
 	}
 	return "", nil

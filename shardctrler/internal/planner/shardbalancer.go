@@ -56,13 +56,13 @@ func (view *clusterView) shardBalancerFrom(owners []raft.GroupID) *shardBalancer
 	d.mayMove = func(shardmap.ShardID, raft.GroupID, raft.GroupID) bool { return true }
 	d.onMove = func(shardmap.ShardID, raft.GroupID, raft.GroupID) {}
 	groups := make(map[raft.GroupID]*balancedGroup)
-	for _, id := range topology.ServingGroups(view.state) {
+	for _, id := range view.state.ServingGroups() {
 		group := &balancedGroup{id: id, nodes: slices.DeleteFunc(slices.Clone(view.groupUse(id).nodes), view.isDraining), weight: view.groupUse(id).weight}
 		groups[id] = group
 		d.serving = append(d.serving, group)
 		d.totalWeight += group.weight
 	}
-	fixed := topology.FixedShards(&view.state.Holds, config.Pinned)
+	fixed := view.state.Holds.FixedShards(config.Pinned)
 	for i, owner := range owners {
 		if assigned := config.Owners[i]; owner != assigned && groups[assigned] != nil {
 			d.withdraw(shardmap.ShardID(i), groups[owner], groups[assigned])

@@ -67,7 +67,7 @@ func sizesOf(s *topology.State, o topology.Observed) sizes {
 
 // medianShard returns the median size of the shards, given the usual size in each group.
 func medianShard(s *topology.State, usualByGroup map[raft.GroupID]int64) int64 {
-	shardCounts := topology.ShardCounts(s)
+	shardCounts := s.ShardCounts()
 	var groups []raft.GroupID
 	totalShards := 0
 	for id := range usualByGroup {

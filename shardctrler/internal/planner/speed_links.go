@@ -124,7 +124,7 @@ func (l *Links) fastestBetweenZones(s *topology.State) map[[2]string]topology.Ro
 }
 
 func zonesOfLink(s *topology.State, a, b raft.NodeID) [2]string {
-	first, _ := topology.NodeOf(s, a)
-	second, _ := topology.NodeOf(s, b)
+	first, _ := s.Node(a)
+	second, _ := s.Node(b)
 	return unordered(first.Zone, second.Zone)
 }

@@ -64,7 +64,7 @@ func (f *linkedFleet) pass(d time.Duration) {
 		f.advance(2 * time.Second)
 	}
 	f.distort = func(o *topology.Observed) {
-		topology.SetSpeeds(o, topology.StandingsOf(reviewed), topology.SeemSlow(reviewed))
+		o.Standings, o.SeemSlow = reviewed.Standings, reviewed.SeemSlow
 	}
 	f.settle()
 }
@@ -73,7 +73,7 @@ func (f *linkedFleet) pass(d time.Duration) {
 func (f *linkedFleet) want(id raft.NodeID, speed topology.Speed, leads bool) {
 	f.t.Helper()
 	warns := slices.ContainsFunc(f.notes.SlowNodes, func(w NodeWarning) bool { return w.Node == id })
-	if got := topology.SpeedOf(f.state, id); got != speed || warns != (speed == topology.Slow) || f.leadsAny(id) != leads {
+	if got := f.state.Speed(id); got != speed || warns != (speed == topology.Slow) || f.leadsAny(id) != leads {
 		f.t.Fatalf("node %d has speed %d, the leaders are %v and the warnings %v; want speed %d, and leading: %t", id, got, f.leaders, f.notes.SlowNodes, speed, leads)
 	}
 }
@@ -178,7 +178,7 @@ func TestABriefLapseDoesNotDelayAVerdict(t *testing.T) {
 			}
 			f.pass(0)
 		}
-		if got := topology.SpeedOf(f.state, 1); got != want {
+		if got := f.state.Speed(1); got != want {
 			t.Errorf("%s: the speed is %d, want %d", reviews, got, want)
 		}
 	}
@@ -257,8 +257,8 @@ func TestSpeedNeedsLevel7(t *testing.T) {
 	f := &linkedFleet{fleet: probationFleet(t, 3), ofNode: map[raft.NodeID]topology.RoundTrip{1: millis(300, 300, 2)}}
 	var o topology.Observed
 	for _, now := range []time.Time{time.Unix(1, 0), time.Unix(100, 0)} {
-		if due := f.watch.Review(now, f.state, f.links(), &o); len(due)+len(topology.SeemSlow(o)) > 0 {
-			t.Errorf("got the verdicts %v, and %v seem slow", due, topology.SeemSlow(o))
+		if due := f.watch.Review(now, f.state, f.links(), &o); len(due)+len(o.SeemSlow) > 0 {
+			t.Errorf("got the verdicts %v, and %v seem slow", due, o.SeemSlow)
 		}
 	}
 }

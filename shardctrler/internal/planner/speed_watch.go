@@ -150,7 +150,7 @@ func (w *SpeedWatch) Review(now time.Time, s *topology.State, links *Links, o *t
 	trends := make(map[raft.NodeID]trend)
 	var seemSlow []raft.NodeID
 	for _, n := range s.Nodes {
-		record, _ := topology.Find(topology.SpeedsOf(s), n.ID)
+		record, _ := topology.Find(s.Speeds, n.ID)
 		found := judge.find(n.ID, record.Verdict)
 		earlier := w.trends[n.ID]
 		isLapse := record.Verdict.Speed == earlier.recorded && earlier.found == topology.Slow && found.Speed != topology.Slow && now.Sub(earlier.latest) <= lapseMax
@@ -173,7 +173,7 @@ func (w *SpeedWatch) Review(now time.Time, s *topology.State, links *Links, o *t
 			due = append(due, found)
 		}
 	}
-	topology.SetSpeeds(o, judge.standings, seemSlow)
+	o.Standings, o.SeemSlow = judge.standings, seemSlow
 	w.trends = trends
 	return due
 }

@@ -22,8 +22,8 @@ func watchSmallGroups(t *testing.T, nodes int) *watchedFleet {
 func TestADrainThatWaitsForAMaintenanceIsNoStall(t *testing.T) {
 	f := watchSmallGroups(t, 4)
 	g := f.state.Groups[1]
-	free := f.state.Nodes[slices.IndexFunc(f.state.Nodes, func(n topology.Node) bool { return !topology.HasMember(g, n.ID) })].ID
-	drained := g.Members[slices.IndexFunc(g.Members, func(m shardmap.Member) bool { return !topology.HasMember(f.state.Groups[2], m.Node) })].Node
+	free := f.state.Nodes[slices.IndexFunc(f.state.Nodes, func(n topology.Node) bool { return !g.HasMember(n.ID) })].ID
+	drained := g.Members[slices.IndexFunc(g.Members, func(m shardmap.Member) bool { return !f.state.Groups[2].HasMember(m.Node) })].Node
 	f.mustOrder(maintain(free))
 	f.mustOrder(topology.DrainNode{Node: drained})
 	f.wantNoStall(3*StallAfter, f.advance())
@@ -34,7 +34,7 @@ func TestADrainThatWaitsForAMaintenanceIsNoStall(t *testing.T) {
 func TestAMaintenanceOfAnotherNodeHidesNoStall(t *testing.T) {
 	f := watchSmallGroups(t, 6)
 	g := f.state.Groups[1]
-	free := f.state.Nodes[slices.IndexFunc(f.state.Nodes, func(n topology.Node) bool { return !topology.HasMember(g, n.ID) })].ID
+	free := f.state.Nodes[slices.IndexFunc(f.state.Nodes, func(n topology.Node) bool { return !g.HasMember(n.ID) })].ID
 	f.mustOrder(maintain(free))
 	f.mustOrder(topology.DrainNode{Node: g.Members[0].Node})
 	f.wantStall(StallAfter, doNothing, "the drain of group 2")

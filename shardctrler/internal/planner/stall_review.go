@@ -101,8 +101,8 @@ func (r *stallReview) blockerAdvancedAt(c Copy) time.Time {
 // waits for nodes that are not its members.
 func (r *stallReview) mayWaitForMaintenance(id raft.GroupID) bool {
 	g, _ := r.State.Group(id)
-	return slices.ContainsFunc(topology.MaintenancesOf(r.State), func(m topology.Maintenance) bool {
-		return id == raft.ConfigGroup || topology.HasMember(g, m.Node)
+	return slices.ContainsFunc(r.State.Maintenances, func(m topology.Maintenance) bool {
+		return id == raft.ConfigGroup || g.HasMember(m.Node)
 	})
 }
 
@@ -134,7 +134,7 @@ func (r *stallReview) causeOf(goal Goal, restarts int) phrase.Text {
 		return phrase.New("it waits for %s", WaitOf(copies[waiting]))
 	case slices.ContainsFunc(goal.Lost, r.view.keepsReplicas) && r.view.tooManyDown:
 		return phrase.New("more than a third of the nodes are down, so it begins only when they have been down for %v",
-			topology.OutageWait(r.State.Policy))
+			r.State.Policy.OutageWait())
 	case slices.ContainsFunc(goal.Lost, r.view.keepsReplicas):
 		return phrase.New("the planner counts replace-after from the last election in the config group")
 	case !hasLeader:

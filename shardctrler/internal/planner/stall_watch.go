@@ -231,7 +231,7 @@ func (in StallInput) awaitsSnapshot(goal Goal) bool {
 }
 
 func (in StallInput) timeToCompare(id raft.GroupID) time.Duration {
-	observed, _ := topology.ObservedGroupOf(&in.Observed, id)
+	observed, _ := in.Observed.Group(id)
 	bytes := observed.Size.Usual * uint64(max(0, len(in.State.ShardsOf(id))-len(observed.Size.Unusual)))
 	for _, shard := range observed.Size.Unusual {
 		bytes += shard.Bytes
@@ -273,7 +273,7 @@ func (h *GoalHistory) recordCopies(in StallInput, goal Goal) (hasAdvanced bool) 
 		}
 		return h.recordCopy(now) || (in.Working[goal.Move] && h.Restarts <= restartsMax)
 	case GoalReplicas, GoalIntact:
-		observed, _ := topology.ObservedGroupOf(&in.Observed, goal.Group)
+		observed, _ := in.Observed.Group(goal.Group)
 		for _, m := range observed.Members {
 			key := raft.ReplicaKey{Group: goal.Group, Replica: m.Replica}
 			now := CopyHistory{Target: uint64(m.Node), Attempt: uint64(m.Replica), Bytes: in.Snapshots[key].ReceivedBytes, Lag: -1}

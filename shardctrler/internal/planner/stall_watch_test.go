@@ -95,7 +95,7 @@ func TestEveryOrderThatThePlannerIgnoresStalls(t *testing.T) {
 		},
 		"the move of a replica of group 2": func(f *watchedFleet) {
 			g, _ := f.state.Group(2)
-			free := f.state.Nodes[slices.IndexFunc(f.state.Nodes, func(n topology.Node) bool { return !topology.HasMember(g, n.ID) })]
+			free := f.state.Nodes[slices.IndexFunc(f.state.Nodes, func(n topology.Node) bool { return !g.HasMember(n.ID) })]
 			f.mustOrder(topology.MoveReplica{Group: 2, From: g.Members[0].Node, To: free.ID})
 		},
 		"the repair of damage in group 2": func(f *watchedFleet) {

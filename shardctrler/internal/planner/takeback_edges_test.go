@@ -15,7 +15,7 @@ func growingFleet(t *testing.T, oldNodes, newNodes int) (f *timedFleet, takeBack
 	policy := topology.Init{Shards: 256, Replicas: 3, Groups: 4, AutoGroups: true, Level: protocol.Level8}
 	f = withTime(newFleet(t, policy, gb, machines(oldNodes, "abc", 2, 200*gb)))
 	takeBack = joinAndDrain(machines(newNodes, "abc", 2, 200*gb))(f)
-	for !slices.ContainsFunc(f.state.Moves, topology.MayYield) {
+	for !slices.ContainsFunc(f.state.Moves, topology.Move.MayYield) {
 		f.tick()
 	}
 	return f, takeBack
@@ -59,11 +59,11 @@ func TestTheRemovalOfAnEmptyGroupMovesNoShard(t *testing.T) {
 	// The groups then have equal sizes, but unequal numbers of shards.
 	f.shardBytes[0] = gb / 4
 	f.settle()
-	before := topology.Owners(f.state)
+	before := f.state.Owners()
 	takeBack := addGroupsAndRemove(1)(f)
 	f.mustOrder(topology.CancelAllMoves{})
 	takeBack()
-	if owners := topology.Owners(f.state); !slices.Equal(owners, before) {
+	if owners := f.state.Owners(); !slices.Equal(owners, before) {
 		t.Errorf("the owners are %v, want %v", owners, before)
 	}
 }
@@ -75,7 +75,7 @@ func BenchmarkUndoneGrowth(b *testing.B) {
 	all := machines(205, "abc", 40 /* cores */, 1000*gb)
 	f := withTime(newFleet(b, policy, 1000*gb, all[:102]))
 	takeBack := joinAndDrain(all[102:])(f)
-	for !slices.ContainsFunc(f.state.Moves, topology.MayYield) {
+	for !slices.ContainsFunc(f.state.Moves, topology.Move.MayYield) {
 		f.tick()
 	}
 	measure := func(name string) {

@@ -69,7 +69,7 @@ func (f *timedFleet) advanceCopies() (isCopying bool) {
 		isCopying = true
 	}
 	sizes, now := f.groupBytes(), layoutOf(f.state, topology.Observed{})
-	for _, g := range topology.DataGroups(f.state) {
+	for _, g := range f.state.DataGroups() {
 		for _, m := range now.groupUse(g.ID).members {
 			if key := (raft.ReplicaKey{Group: g.ID, Replica: m.Replica}); m.Learner && f.learnerAges[key] < learnerTicks {
 				isCopying = true
@@ -197,10 +197,10 @@ func addGroupsAndRemove(n int) changeOfMind {
 }
 
 func removeGroupAndCancel(f *timedFleet) func() {
-	id, setting := topology.ServingGroups(f.state)[0], f.groupsSetting()
+	id, setting := f.state.ServingGroups()[0], f.groupsSetting()
 	cancel := orderAndBack(f, topology.RemoveGroup{Group: id}, topology.CancelAllMoves{}, topology.ResumeMoves{})
 	return func() {
-		if cancel(); !slices.Contains(topology.ServingGroups(f.state), id) {
+		if cancel(); !slices.Contains(f.state.ServingGroups(), id) {
 			addGroupsAndRemove(1)(f)
 		}
 		f.mustOrder(setting)
@@ -209,16 +209,16 @@ func removeGroupAndCancel(f *timedFleet) func() {
 
 // autoGroupsAndBack lets the planner choose the number of groups, and then orders the former number.
 func autoGroupsAndBack(f *timedFleet) func() {
-	count, last := len(topology.ServingGroups(f.state)), f.state.LastGroup
+	count, last := len(f.state.ServingGroups()), f.state.LastGroup
 	cancel := orderAndBack(f, topology.Set{Name: topology.SettingGroups, Number: 1}, f.groupsSetting(), topology.CancelAllMoves{}, topology.ResumeMoves{})
 	return func() {
 		cancel()
-		for _, id := range topology.ServingGroups(f.state) {
+		for _, id := range f.state.ServingGroups() {
 			if id > last {
 				f.mustOrder(topology.RemoveGroup{Group: id})
 			}
 		}
-		if missing := count - len(topology.ServingGroups(f.state)); missing > 0 {
+		if missing := count - len(f.state.ServingGroups()); missing > 0 {
 			addGroupsAndRemove(missing)(f)
 		}
 	}
@@ -230,13 +230,13 @@ func moveShardsAndBack(n shardmap.ShardID) changeOfMind {
 		for shard := range n {
 			back.Shards = append(back.Shards, topology.Reassigned{Shard: shard, To: f.state.Shards[shard].Group})
 		}
-		return orderAndBack(f, moveRange(0, n-1, topology.ServingGroups(f.state)[0]), back, moveRange(0, n-1, 0))
+		return orderAndBack(f, moveRange(0, n-1, f.state.ServingGroups()[0]), back, moveRange(0, n-1, 0))
 	}
 }
 
 func moveReplicaAndBack(to raft.NodeID) changeOfMind {
 	return func(f *timedFleet) func() {
-		id := topology.ServingGroups(f.state)[0]
+		id := f.state.ServingGroups()[0]
 		order := topology.MoveReplica{Group: id, From: f.groupNodes(id)[0], To: to}
 		if f.order(order) != nil {
 			return nil
@@ -285,8 +285,8 @@ func TestAGrowthThatIsTakenBackLeavesTheOldGroups(t *testing.T) {
 	f := withTime(newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 4, AutoGroups: true, Level: protocol.Level8}, gb, machines(3, "abc", 2, 200*gb)))
 	before := f.state
 	cost, _ := f.changeMind(joinAndDrain(machines(3, "abc", 2, 200*gb)), joinTicks+6)
-	if cost.undoing == 0 || cost.copied > cost.undoing+0.05 || !slices.Equal(topology.ServingGroups(f.state), topology.ServingGroups(before)) {
-		t.Errorf("%v; the groups are %v, want %v", cost, topology.ServingGroups(f.state), topology.ServingGroups(before))
+	if cost.undoing == 0 || cost.copied > cost.undoing+0.05 || !slices.Equal(f.state.ServingGroups(), before.ServingGroups()) {
+		t.Errorf("%v; the groups are %v, want %v", cost, f.state.ServingGroups(), before.ServingGroups())
 	}
 }
 
@@ -349,7 +349,7 @@ func TestARoundedNumberOfGroupsIsTakenBack(t *testing.T) {
 		f := withTime(newFleet(t, policy, 400*gb, machines(c.nodes, "a", 4, 4000*gb)))
 		before := f.state
 		cost, _ := f.changeMind(c.change, joinTicks+1)
-		if got, want := topology.ServingGroups(f.state), topology.ServingGroups(before); !slices.Equal(got, want) || f.state.Config().Num == before.Config().Num {
+		if got, want := f.state.ServingGroups(), before.ServingGroups(); !slices.Equal(got, want) || f.state.Config().Num == before.Config().Num {
 			t.Errorf("%d nodes: %v; the groups are %v, want %v after a change", c.nodes, cost, got, want)
 		}
 	}
@@ -359,13 +359,13 @@ func TestARemovalCancelsTheMovesThatItOverrulesFromLevel8On(t *testing.T) {
 	for level, want := range map[uint32]bool{protocol.Level7: false, protocol.Level8: true} {
 		f := withTime(newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 4, AutoGroups: true, Level: level}, gb, machines(3, "abc", 2, 200*gb)))
 		takeBack := joinAndDrain(machines(3, "abc", 2, 200*gb))(f)
-		for !slices.ContainsFunc(f.state.Moves, topology.MayYield) {
+		for !slices.ContainsFunc(f.state.Moves, topology.Move.MayYield) {
 			f.tick()
 		}
 		takeBack()
 		f.commit(f.observe(), Plan(f.state, f.observe()))
-		if got := !slices.ContainsFunc(f.state.Moves, topology.MayYield); got != want || len(topology.ServingGroups(f.state)) != 4 {
-			t.Errorf("level %d: the groups are %v, and all moves are cancelled: %v", level, topology.ServingGroups(f.state), got)
+		if got := !slices.ContainsFunc(f.state.Moves, topology.Move.MayYield); got != want || len(f.state.ServingGroups()) != 4 {
+			t.Errorf("level %d: the groups are %v, and all moves are cancelled: %v", level, f.state.ServingGroups(), got)
 		}
 	}
 }
@@ -408,7 +408,7 @@ func TestTakingBackCostsLittleMoreThanUndoing(t *testing.T) {
 		hardware := func(n int) []machine { return machines(n, zones, 4, 4000*gb) }
 		nodes := rapid.IntRange(max(3, int(policy.Replicas)), 12).Draw(rt, "nodes")
 		f := withTime(newFleet(t, policy, bytes, hardware(nodes)))
-		groups := len(topology.ServingGroups(f.state))
+		groups := len(f.state.ServingGroups())
 		ticks := rapid.IntRange(0, 40).Draw(rt, "ticks")
 		cost, _ := f.changeMind(drawChangeOfMind(rt, f, hardware), ticks)
 		if cost.copied > 1.5*cost.undoing+0.15+1/float64(groups) {

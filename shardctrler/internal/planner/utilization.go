@@ -59,11 +59,11 @@ func (g *groupLoad) share(w topology.ReplicaWork, node raft.NodeID) int64 {
 }
 
 func (view *clusterView) newLoadModel() *loadModel {
-	m, strains := &loadModel{nodes: make(map[raft.NodeID]*nodeLoad, len(view.observed.Nodes))}, topology.StrainsOf(view.observed)
+	m, strains := &loadModel{nodes: make(map[raft.NodeID]*nodeLoad, len(view.observed.Nodes))}, view.observed.Strains
 	for _, n := range view.observed.Nodes {
-		m.nodes[n.ID] = &nodeLoad{NodeStrain: strains.Node(n.ID), Budget: topology.ProcessorsOf(n)}
+		m.nodes[n.ID] = &nodeLoad{NodeStrain: strains.Node(n.ID), Budget: n.Processors()}
 	}
-	for _, group := range topology.DataGroups(view.state) {
+	for _, group := range view.state.DataGroups() {
 		g := &groupLoad{GroupStrain: strains.Group(group.ID), nodes: view.groupUse(group.ID).nodes}
 		g.Budget = g.Work.InGroup()
 		m.groups = append(m.groups, g)

@@ -95,7 +95,7 @@ func (w *workdays) flapLinks(f *busyFleet) {
 	if f.now >= w.nextFlap {
 		w.isSlow, w.nextFlap = !w.isSlow && phase < time.Hour, f.now+w.minutes(1, 5)
 	}
-	if !w.isSlow && !topology.IsSlow(f.state, w.flapping) {
+	if !w.isSlow && !f.state.IsSlow(w.flapping) {
 		// Nothing could change, and a review takes as long as a plan.
 		return
 	}

@@ -110,11 +110,11 @@ func Foresee(checkCanceled func() error, s *topology.State, o topology.Observed,
 	f.assumeMedianHardware()
 	for _, id := range w.Lose {
 		i := slices.IndexFunc(f.observed.Nodes, func(n topology.ObservedNode) bool { return n.ID == id })
-		if n, ok := topology.NodeOf(s, id); !ok || n.State == shardmap.NodeRemoved || i < 0 {
+		if n, ok := s.Node(id); !ok || n.State == shardmap.NodeRemoved || i < 0 {
 			return Foresight{}, topology.Invalidf("there is no node %d", phrase.Node(id))
 		}
 		f.observed.Nodes[i] = topology.ObservedNode{ID: id, Silent: topology.ReplaceAfter(s.Policy) + topology.DownAfter}
-		if topology.MaintenancesOf(s).Has(id) {
+		if s.Maintenances.Has(id) {
 			// Maintenance only delays the replacement of a node that never returns.
 			if err := f.apply(topology.MaintainNode{Node: id, End: true}); err != nil {
 				return Foresight{}, err
@@ -193,10 +193,10 @@ func (f *dryRun) recordChanges(before *topology.State, o topology.Observed, fore
 		if !slices.Equal(from, to) {
 			forecast.Replicas = append(forecast.Replicas, ReplicaChange{Group: g.ID, Before: from, After: to, Created: !existed})
 		}
-		observed, _ := topology.ObservedGroupOf(&o, g.ID)
+		observed, _ := o.Group(g.ID)
 		if existed && previous.Preferred != g.Preferred && f.leader(g.ID) != 0 {
 			forecast.Leaders = append(forecast.Leaders, LeaderChange{Group: g.ID, From: previous.Preferred, To: g.Preferred})
-		} else if from, to := observed.Leader, f.leader(g.ID); to != from && to != 0 && (topology.MaintenancesOf(after).Has(from) || topology.MaintenancesOf(before).Has(to)) {
+		} else if from, to := observed.Leader, f.leader(g.ID); to != from && to != 0 && (after.Maintenances.Has(from) || before.Maintenances.Has(to)) {
 			// Maintenance moves leaders without changing the preferences.
 			forecast.Leaders = append(forecast.Leaders, LeaderChange{Group: g.ID, From: from, To: to})
 		}

@@ -22,7 +22,7 @@ func (w *wideWorld) checkKeepsCopies(change topology.ChangeMembership, reason st
 			if !w.hasData(change.Group, m) {
 				w.fail("replica %d of group %d is to vote before it has the data: %s", m.Replica, change.Group, reason)
 			}
-			if w.alive(m.Node) || topology.MaintenancesOf(w.state).Has(m.Node) {
+			if w.alive(m.Node) || w.state.Maintenances.Has(m.Node) {
 				n++
 			}
 		}
@@ -34,7 +34,7 @@ func (w *wideWorld) checkKeepsCopies(change topology.ChangeMembership, reason st
 	}
 	had, has := countGood(before), countGood(change.Members)
 	dropsUsableVoter := slices.ContainsFunc(votersOf(before), func(m shardmap.Member) bool {
-		return slices.Contains(w.usableNodes(), m.Node) && !topology.HasMember(topology.Group{Members: change.Members}, m.Node)
+		return slices.Contains(w.usableNodes(), m.Node) && !(topology.Group{Members: change.Members}).HasMember(m.Node)
 	})
 	if !dropsUsableVoter {
 		// A drain need not wait for the voters that have failed. Those explain the missing copies.
@@ -51,18 +51,18 @@ func (w *wideWorld) checkKeepsCopies(change topology.ChangeMembership, reason st
 // usableNodes returns the nodes that run, and that no operator keeps from getting replicas.
 func (w *wideWorld) usableNodes() []raft.NodeID {
 	return w.nodesWhere(func(n topology.Node) bool {
-		return w.alive(n.ID) && !n.Drain && !topology.MaintenancesOf(w.state).Has(n.ID)
+		return w.alive(n.ID) && !n.Drain && !w.state.Maintenances.Has(n.ID)
 	})
 }
 
 // freeNodes returns the usable nodes that have no replica of a group.
 func (w *wideWorld) freeNodes(g topology.Group) []raft.NodeID {
-	return slices.DeleteFunc(w.usableNodes(), func(id raft.NodeID) bool { return topology.HasMember(g, id) })
+	return slices.DeleteFunc(w.usableNodes(), func(id raft.NodeID) bool { return g.HasMember(id) })
 }
 
 // isOverdue reports whether a node has been down for so many times replace-after, and is not in maintenance.
 func (w *wideWorld) isOverdue(id raft.NodeID, times time.Duration) bool {
-	return !w.alive(id) && !topology.MaintenancesOf(w.state).Has(id) && w.now-w.downSince[id] > times*topology.ReplaceAfter(w.state.Policy)+time.Hour
+	return !w.alive(id) && !w.state.Maintenances.Has(id) && w.now-w.downSince[id] > times*topology.ReplaceAfter(w.state.Policy)+time.Hour
 }
 
 // configVotersWanted returns the fewest voters that the config group should have.
@@ -103,14 +103,14 @@ func (o orderedGoals) record(s *topology.State, c topology.Command) {
 // stalledWork names an order or a repair that has not ended although no operator holds it, or returns "".
 func (w *wideWorld) stalledWork() string {
 	s := w.state
-	if s.Holds.Pause.IsOn() || s.Holds.Cancellation.IsOn() || len(topology.MaintenancesOf(s)) > 0 {
+	if s.Holds.Pause.IsOn() || s.Holds.Cancellation.IsOn() || len(s.Maintenances) > 0 {
 		return ""
 	}
 	if w.dueBytes() > 0 {
 		return "the move of a shard"
 	}
 	for _, g := range s.Groups {
-		_, isOrdered := topology.PlacementOf(s, g.ID).Pending()
+		_, isOrdered := s.Placement(g.ID).Pending()
 		isData := g.ID != raft.ConfigGroup
 		mustLeave := func(m shardmap.Member) bool { return w.node(m.Node).Drain || (isData && w.isOverdue(m.Node, 1)) }
 		if isOrdered || g.Leaving || slices.ContainsFunc(g.Members, mustLeave) || (isData && len(g.Members) != int(s.Policy.Replicas)) {
@@ -127,7 +127,7 @@ func (w *wideWorld) unreachedGoals() (goals []string) {
 	if len(s.Configs) == 0 {
 		add("there are no groups")
 	}
-	for shard, owner := range topology.Owners(s) {
+	for shard, owner := range s.Owners() {
 		if group := s.Shards[shard].Group; group != owner {
 			add("shard %d is in group %d instead of %d", shard, group, owner)
 		}
@@ -166,7 +166,7 @@ func (w *wideWorld) unreachedGoalOf(g topology.Group) string {
 			return "has a learner"
 		}
 	}
-	_, isMoving := topology.PlacementOf(w.state, g.ID).Pending()
+	_, isMoving := w.state.Placement(g.ID).Pending()
 	switch zone := w.state.Policy.LeaderZone; {
 	case g.Leaving || !g.Born || w.ordered.removals[g.ID]:
 		return "is being removed or created"
@@ -180,7 +180,7 @@ func (w *wideWorld) unreachedGoalOf(g topology.Group) string {
 		return fmt.Sprintf("should have %d replicas", w.state.Policy.Replicas)
 	case zone != "" && w.node(w.leader(g.ID)).Zone != zone:
 		return "is not led in the leader-zone"
-	case len(topology.MaintenancesOf(w.state)) == 0 && w.leader(g.ID) != g.Preferred:
+	case len(w.state.Maintenances) == 0 && w.leader(g.ID) != g.Preferred:
 		return fmt.Sprintf("is not led by node %d", g.Preferred)
 	}
 	return ""
@@ -217,7 +217,7 @@ func (w *wideWorld) knownBytes(shard shardmap.ShardID) int64 {
 // sizeOf returns the size of a group now or after its moves, whichever is more.
 func (w *wideWorld) sizeOf(id raft.GroupID) int64 {
 	var served, assigned int64
-	for shard, owner := range topology.Owners(w.state) {
+	for shard, owner := range w.state.Owners() {
 		if owner == id {
 			assigned += w.knownBytes(shardmap.ShardID(shard))
 		}
@@ -238,7 +238,7 @@ func (w *wideWorld) takenWith(id raft.NodeID, bytes int64) int64 {
 		}
 	}
 	for _, m := range w.state.MovingShards() {
-		if to, _ := w.state.Group(m.To); topology.HasMember(to, id) {
+		if to, _ := w.state.Group(m.To); to.HasMember(id) {
 			bytes += w.knownBytes(m.Shard)
 		}
 	}

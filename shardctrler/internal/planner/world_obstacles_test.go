@@ -140,7 +140,7 @@ func (w *wideWorld) obstacleOfCause(cause string) namedObstacle {
 		return w.downNodes(func(id raft.NodeID) bool { return topology.ReplicasAt(s, id) > 0 && !w.isOverdue(id, times) })
 	case fmt.Sprint("wait-", int(WaitsForNode)):
 		// The queue has all other copies.
-		if pin, isPending := topology.PlacementOf(s, raft.ConfigGroup).Pending(); isPending && !w.alive(pin.Node) {
+		if pin, isPending := s.Placement(raft.ConfigGroup).Pending(); isPending && !w.alive(pin.Node) {
 			return w.downNodes(func(id raft.NodeID) bool { return id == pin.Node })
 		}
 	case "leaders":
@@ -152,7 +152,7 @@ func (w *wideWorld) obstacleOfCause(cause string) namedObstacle {
 		return namedObstacle{isTrue: s.Holds.Cancellation.IsOn() || len(s.Holds.Spared) > 0, remove: w.ordering(topology.ResumeMoves{})}
 	case "maintenance", fmt.Sprint("wait-", int(WaitsForMaintenance)):
 		var ends []topology.Command
-		for _, m := range topology.MaintenancesOf(s) {
+		for _, m := range s.Maintenances {
 			ends = append(ends, topology.MaintainNode{Node: m.Node, End: true})
 		}
 		return namedObstacle{isTrue: len(ends) > 0, remove: w.ordering(ends...)}
@@ -199,7 +199,7 @@ func (o namedObstacle) orIf(holds func(raft.NodeID) bool, nodes []raft.NodeID) n
 
 // dueBytes returns the size of the shards that are not in their assigned groups.
 func (w *wideWorld) dueBytes() (bytes int64) {
-	for shard, owner := range topology.Owners(w.state) {
+	for shard, owner := range w.state.Owners() {
 		if w.state.Shards[shard].Group != owner {
 			bytes += w.shardBytes[shard]
 		}

@@ -65,7 +65,7 @@ func (w *wideWorld) order(c topology.Command) error {
 // for that, because the state may not know of a failure yet.
 func (w *wideWorld) survivesWithout(id raft.NodeID) bool {
 	return !slices.ContainsFunc(w.state.Groups, func(g topology.Group) bool {
-		return topology.HasMember(g, id) && !hasMajorityOf(g.Members, func(other raft.NodeID) bool { return other != id && w.alive(other) })
+		return g.HasMember(id) && !hasMajorityOf(g.Members, func(other raft.NodeID) bool { return other != id && w.alive(other) })
 	})
 }
 
@@ -108,7 +108,7 @@ func (w *wideWorld) takeBack(earlier givenOrder) (accepted bool) {
 	return accepted
 }
 
-func (w *wideWorld) drawGroup() topology.Group { return oneOf(w.rng, topology.DataGroups(w.state)...) }
+func (w *wideWorld) drawGroup() topology.Group { return oneOf(w.rng, w.state.DataGroups()...) }
 
 func (w *wideWorld) drawDuration() time.Duration {
 	return oneOf(w.rng, time.Minute, time.Hour, 24*time.Hour)
@@ -188,7 +188,7 @@ func (w *wideWorld) drawReplicaOrder() givenOrder {
 	if w.rng.IntN(4) == 0 {
 		return undoneBy(topology.Prefer{Group: g.ID, Node: from}, topology.Prefer{Group: g.ID, Node: g.Preferred})
 	}
-	to := oneOf(w.rng, w.nodesWhere(func(n topology.Node) bool { return !topology.HasMember(g, n.ID) })...)
+	to := oneOf(w.rng, w.nodesWhere(func(n topology.Node) bool { return !g.HasMember(n.ID) })...)
 	return undoneBy(topology.MoveReplica{Group: g.ID, From: from, To: to},
 		oneOf[topology.Command](w.rng, topology.MoveReplica{Group: g.ID, From: to, To: from}, topology.UnpinReplicas{Group: g.ID}))
 }
@@ -233,7 +233,7 @@ func (w *wideWorld) drawLeaderZone() givenOrder {
 
 // drawRareOrder recovers a group that has no majority. If there is none, it finishes the upgrade.
 func (w *wideWorld) drawRareOrder() givenOrder {
-	for _, g := range topology.DataGroups(w.state) {
+	for _, g := range w.state.DataGroups() {
 		// This order cannot be repeated at will, because the leader first asks the replicas.
 		if w.recoverGroup(g.ID) {
 			return givenOrder{}

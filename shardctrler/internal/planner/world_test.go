@@ -173,7 +173,7 @@ func (w *wideWorld) addHardware(m machine) {
 func (w *wideWorld) hardware(id raft.NodeID) *topology.ObservedNode { return &w.observed.Nodes[id-1] }
 
 func (w *wideWorld) node(id raft.NodeID) topology.Node {
-	n, _ := topology.NodeOf(w.state, id)
+	n, _ := w.state.Node(id)
 	return n
 }
 
@@ -251,11 +251,11 @@ func (w *wideWorld) step(elapsed time.Duration) (isBusy bool) {
 
 // expire ends the holds, maintenances and probations whose time is up.
 func (w *wideWorld) expire() {
-	if at := topology.NextExpiry(w.state); at != 0 && at <= w.clock() {
+	if at := w.state.NextExpiry(); at != 0 && at <= w.clock() {
 		w.mustApply(topology.ExpireHolds{Now: w.clock()})
 	}
 	for _, r := range w.state.Failures {
-		if topology.OnProbation(r) && topology.ProbationEnd(r) <= w.clock() {
+		if r.OnProbation() && r.ProbationEnd() <= w.clock() {
 			w.mustApply(topology.EndProbation{Node: r.Node, Number: r.Number})
 		}
 	}

@@ -25,7 +25,7 @@ func machinesInZones(zones string) []machine {
 }
 
 func (f *fleet) setZone(id raft.NodeID, zone string) {
-	n, _ := topology.NodeOf(f.state, id)
+	n, _ := f.state.Node(id)
 	n.Zone = zone
 	f.mustOrder(topology.Register{Registration: n.Registration, Highest: f.state.Level})
 	f.observed.ZonesArriving = f.state.ZonesArriving(time.UnixMilli(f.state.Time))

@@ -12,7 +12,7 @@ import (
 const DownAfter = 5 * time.Second
 
 // OutageWait returns how long a node may be silent before its replicas are replaced, while [TooManyDown] is true.
-func OutageWait(p Policy) time.Duration {
+func (p Policy) OutageWait() time.Duration {
 	// Init accepts a replace-after for which the product would overflow.
 	return max(ReplaceAfter(p), outageWaitFactor*min(ReplaceAfter(p), replaceAfterMax))
 }
@@ -32,17 +32,17 @@ type Absence struct {
 
 // Absences returns the nodes that are down.
 func (s *State) Absences() (absences []Absence) {
-	tooManyDown := TooManyDown(s)
+	tooManyDown := s.TooManyDown()
 	for _, n := range s.Nodes {
 		if n.State != shardmap.NodeDown {
 			continue
 		}
 		a := Absence{Node: n.ID, Since: n.Since - DownAfter.Milliseconds()}
-		if slices.ContainsFunc(s.Groups, func(g Group) bool { return HasMember(g, n.ID) && s.canReplaceMember(g) }) {
+		if slices.ContainsFunc(s.Groups, func(g Group) bool { return g.HasMember(n.ID) && s.canReplaceMember(g) }) {
 			allowed := AllowedSilence(s, n)
-			m, inMaintenance := Find(s.maintenances, n.ID)
+			m, inMaintenance := Find(s.Maintenances, n.ID)
 			if tooManyDown || (inMaintenance && s.tooManyDownAfter(m)) {
-				allowed = OutageWait(s.Policy)
+				allowed = s.Policy.OutageWait()
 			}
 			a.ReplacedAt = max(m.Until, a.Since+allowed.Milliseconds())
 		}
@@ -54,8 +54,8 @@ func (s *State) Absences() (absences []Absence) {
 // tooManyDownAfter returns what TooManyDown will when a maintenance ends, if no node returns.
 func (s *State) tooManyDownAfter(ended Maintenance) bool {
 	later := *s
-	later.maintenances = Without(s.maintenances, func(m Maintenance) bool { return m.Until <= ended.Until })
-	return TooManyDown(&later)
+	later.Maintenances = Without(s.Maintenances, func(m Maintenance) bool { return m.Until <= ended.Until })
+	return later.TooManyDown()
 }
 
 // canReplaceMember reports whether a group has a majority and room for a learner, and another node that is up could take it.
@@ -66,7 +66,7 @@ func (s *State) canReplaceMember(g Group) bool {
 			continue
 		}
 		voters++
-		if n, _ := NodeOf(s, m.Node); n.State == shardmap.NodeUp || n.State == shardmap.NodeDraining {
+		if n, _ := s.Node(m.Node); n.State == shardmap.NodeUp || n.State == shardmap.NodeDraining {
 			present++
 		}
 	}
@@ -77,7 +77,7 @@ func (s *State) canReplaceMember(g Group) bool {
 }
 
 // HasMember reports whether a group has a replica on a node.
-func HasMember(g Group, id raft.NodeID) bool {
+func (g Group) HasMember(id raft.NodeID) bool {
 	return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == id })
 }
 
@@ -87,12 +87,12 @@ func HasMember(g Group, id raft.NodeID) bool {
 // A node that is down and holds no data is left out of the count. Its replicas have already been replaced, and such old
 // failures must not add up to the limit. A replica of the config group is not counted as data, because it stays until
 // another node is free to take it. A node in maintenance counts as up, because the cause of its absence is known.
-func TooManyDown(s *State) bool {
+func (s *State) TooManyDown() bool {
 	down, others := 0, 0
 	for _, n := range s.Nodes {
 		switch {
 		case n.State == shardmap.NodeRemoved:
-		case n.State != shardmap.NodeDown || s.maintenances.Has(n.ID):
+		case n.State != shardmap.NodeDown || s.Maintenances.Has(n.ID):
 			others++
 		case HoldsData(s, n.ID):
 			down++
@@ -104,5 +104,5 @@ func TooManyDown(s *State) bool {
 
 // HoldsData reports whether a node has a replica of a group other than the config group.
 func HoldsData(s *State, id raft.NodeID) bool {
-	return slices.ContainsFunc(s.Groups, func(g Group) bool { return g.ID != raft.ConfigGroup && HasMember(g, id) })
+	return slices.ContainsFunc(s.Groups, func(g Group) bool { return g.ID != raft.ConfigGroup && g.HasMember(id) })
 }

@@ -27,7 +27,7 @@ func TestBringUpCommandsProduceTheRequestedCluster(t *testing.T) {
 	if got := s.Config(); got.Num != 1 || len(got.Groups) != 4 || len(got.Owners) != 512 || got.Reason == "" {
 		t.Errorf("got config %d with %d groups and the reason %q, want config 1 with 4 groups, 512 shards and a reason", got.Num, len(got.Groups), got.Reason)
 	}
-	for _, g := range topology.DataGroups(s) {
+	for _, g := range s.DataGroups() {
 		if n := len(s.ShardsOf(g.ID)); !g.Born || len(g.Members) != 3 || n != 128 {
 			t.Errorf("got the group %+v with %d shards, want it born, with 3 members and 128 shards", g, n)
 		}
@@ -120,7 +120,7 @@ func TestRemovedNodeDoesNotReturn(t *testing.T) {
 	r.Apply(topologytest.InitCommand(16, 3, 2))
 	r.Apply(topology.Register{Registration: topologytest.RegistrationOf("b")})
 	d := topology.NewDraft(r.State, r.Index+1, 0)
-	n, _ := topology.NodeOf(&d.State, 2)
+	n, _ := d.Node(2)
 	n.State = shardmap.NodeRemoved
 	d.PutNode(n)
 	r.State, _ = d.Finish()
@@ -349,7 +349,7 @@ func checkState(t *rapid.T, before, s *topology.State) {
 		t.Fatal("an entry has changed the cluster ID")
 	}
 	for _, n := range before.Nodes {
-		if current, ok := topology.NodeOf(s, n.ID); !ok || current.RandomID != n.RandomID {
+		if current, ok := s.Node(n.ID); !ok || current.RandomID != n.RandomID {
 			t.Fatalf("node %d has disappeared, or its random ID has changed", n.ID)
 		}
 	}

@@ -130,7 +130,7 @@ func (c NameCertificates) applyTo(d *draft) error {
 	if !d.Has(protocol.Level9) {
 		return Stalef("the names of certificates need feature level 9")
 	}
-	if n, exists := NodeOf(&d.State, c.Node); !exists || n.State == shardmap.NodeRemoved {
+	if n, exists := d.Node(c.Node); !exists || n.State == shardmap.NodeRemoved {
 		return Invalidf("there is no node %d", phrase.Node(c.Node))
 	}
 	if err := CheckCertificateNames(&d.State, c.Names); err != nil {

@@ -7,37 +7,31 @@ import (
 )
 
 // The planner knows about processor time from feature level 7 on. Before that, older nodes would look less busy than they
-// are. The fields are set by functions, because package shardctrler exports their types.
+// are.
 
-// CostOf returns the microseconds of processor time that the shard's requests take in a second, at the replicas that answer
+// Cost returns the microseconds of processor time that the shard's requests take in a second, at the replicas that answer
 // them. A write takes about its fixed cost again at each follower.
-func CostOf(l ShardLoad) uint64 { return cost.Micros(l.Reads+l.Writes, l.Bytes, l.timedMicros) }
+func (l ShardLoad) Cost() uint64 { return cost.Micros(l.Reads+l.Writes, l.Bytes, l.timedMicros) }
 
 // SetCost sets the measured part of a shard's cost, and the part of the whole cost that followers bear. Both are in
 // microseconds a second.
-func SetCost(l *ShardLoad, timedMicros, followerCost uint64) {
+func (l *ShardLoad) SetCost(timedMicros, followerCost uint64) {
 	l.timedMicros = timedMicros
-	l.followerCost = min(followerCost, CostOf(*l))
+	l.followerCost = min(followerCost, l.Cost())
 }
-
-// SetBusy sets the processor time that a node uses, in thousandths of a core.
-func SetBusy(n *ObservedNode, millicores uint64) { n.busyMillicores = millicores }
-
-// SetHostShare sets a node's part of a machine that it shares, in thousandths of a core.
-func SetHostShare(n *ObservedNode, millicores uint64) { n.hostShareMillicores = millicores }
 
 // coresForLoad returns the limit with which the node's processor time is compared.
 func (n ObservedNode) coresForLoad() float64 {
-	if share := n.hostShareMillicores; share > 0 {
+	if share := n.HostShareMillicores; share > 0 {
 		return float64(min(share, cmp.Or(n.Millicores, share))) / 1000
 	}
-	return CoresOf(n)
+	return n.UsableCores()
 }
 
 // costs writes or reads the processor times.
 func (c *codec) costs(o *Observed) {
 	for i := range o.Nodes {
-		c.fields(&o.Nodes[i].busyMillicores, &o.Nodes[i].hostShareMillicores)
+		c.fields(&o.Nodes[i].BusyMillicores, &o.Nodes[i].HostShareMillicores)
 	}
 	for _, g := range o.Groups {
 		for i := range g.Loads {

@@ -14,12 +14,12 @@ func TestScenesKeepProcessorTimes(t *testing.T) {
 	s := *topologytest.AfterBringUp(t, planner.Plan).State
 	s.Level = protocol.Level7
 	loads := []topology.ShardLoad{{Shard: 3, Reads: 2}}
-	topology.SetCost(&loads[0], 900, 300)
+	loads[0].SetCost(900, 300)
 	o := topology.Observed{Nodes: []topology.ObservedNode{{ID: 1}}, Groups: []topology.ObservedGroup{{ID: 2, Loads: loads}}}
-	topology.SetBusy(&o.Nodes[0], 700)
-	topology.SetHostShare(&o.Nodes[0], 800)
+	o.Nodes[0].BusyMillicores = 700
+	o.Nodes[0].HostShareMillicores = 800
 	got, err := topology.DecodeScene(topology.EncodeScene(&s, o))
-	if err != nil || topology.ProcessorsOf(got.Observed.Nodes[0]).Limit != 800_000 ||
+	if err != nil || got.Observed.Nodes[0].Processors().Limit != 800_000 ||
 		!reflect.DeepEqual(got.Observed.Nodes, o.Nodes) || !reflect.DeepEqual(got.Observed.Groups[0].Loads, loads) {
 		t.Errorf("got %+v, %v; want %+v", got.Observed, err, o)
 	}

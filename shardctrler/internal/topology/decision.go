@@ -62,8 +62,8 @@ func CommitPlan(s *State, o Observed, planned []Operation) Commit {
 	return Commit{Operations: planned, Applied: s.Applied, Scene: packScene(s, o.withoutUnusedLoads(planned))}
 }
 
-// DigestOf hashes a state without its times, log indexes, event numbers and ended moves.
-func DigestOf(s *State) uint64 {
+// Digest hashes a state without its times, log indexes, event numbers and ended moves.
+func (s *State) Digest() uint64 {
 	stripped := *s
 	stripped.Applied, stripped.Revision, stripped.Time, stripped.LastEvent, stripped.LastDecision = 0, 0, 0, 0, 0
 	stripped.Moves = Without(s.Moves, func(m Move) bool { return !m.Active() })
@@ -90,7 +90,7 @@ func (d *draft) applyOrder(c Command, applyCommand func() any) any {
 	}
 	d.beginOldestMoves()
 	editHolds(d).tidy()
-	decision.Digest = DigestOf(&d.State)
+	decision.Digest = d.Digest()
 	if sceneBefore == nil {
 		sceneBefore = encodeScene(d.base, Observed{})
 	}

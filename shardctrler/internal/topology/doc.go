@@ -86,9 +86,6 @@
 //   - when nodes count as down or absent: absences.go, [AllowedSilence];
 //   - the functions that prepare a command, such as [Rebuild], [MembershipCommands] and State.PlanRemake.
 //
-// Programs reach most exported types through the aliases of package shardctrler, and with them every exported method and
-// field. So what the planner needs of those types is exported as a function, such as [NodeOf].
-//
 // # Where to add things
 //
 // Earlier releases stop at a tag that they do not know. So a new command or operation may be proposed only once State.Has

@@ -32,7 +32,7 @@ type tableDiff struct {
 // diffWithTable compares a group's report with the table. It skips the shards of known moves. Those moves end
 // first, and then the group is compared again.
 func (s *State) diffWithTable(g Group, c ReportShards) tableDiff {
-	moving, missingShards := s.MovingShards(), MissingShards(s)
+	moving, missingShards := s.MovingShards(), s.MissingShards()
 	// A group that has not reported yet may have the shards that this group handed off.
 	_, hasUnreported := s.Unreported(g.ID)
 	claimed := make(map[shardmap.ShardID]bool)
@@ -145,7 +145,7 @@ func (d *draft) recordServedShards(group raft.GroupID, claims []Claim) {
 	reason := fmt.Sprintf("group %d has the latest of %d shards", group, len(claims))
 	switch g, _ := d.Group(group); {
 	case len(owners) == 0:
-	case d.Has(protocol.Level2) && g.Leaving && len(ServingGroups(&d.State)) > 0:
+	case d.Has(protocol.Level2) && g.Leaving && len(d.ServingGroups()) > 0:
 		// A leaving group must pass the shards on, or it could never be removed.
 		d.rebalance(owners, reason+", and is being removed", true /* isRemoval */)
 	default:
@@ -179,7 +179,7 @@ func (s *State) isDown(id raft.GroupID) bool {
 
 // abandonMove ends the move of a shard whose source is lost.
 func (d *draft) abandonMove(shard shardmap.ShardID) {
-	if m, isMoving := MoveOf(&d.State, shard); isMoving {
+	if m, isMoving := d.MoveOfShard(shard); isMoving {
 		m.State, m.Ended = MoveCancelled, d.Time
 		d.putMove(m)
 		d.addMoveEvent(m, "move-forgotten", "the shard begins without keys")

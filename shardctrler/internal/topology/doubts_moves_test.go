@@ -135,7 +135,7 @@ func TestAShardIsNotRecreatedWhileAGroupMayHaveIt(t *testing.T) {
 	r.MustApply(t, topology.TakeOver{ClusterID: "new", From: r.State.ClusterID})
 	settleGroup(r, t, a, 0 /* skipped */)
 	r.WantRefusal(t, topology.RemakeShard{Shard: 0}, "has not reported its shards")
-	for _, g := range topology.DataGroups(r.State) {
+	for _, g := range r.State.DataGroups() {
 		if g.ID != a {
 			settleGroup(r, t, g.ID, 0 /* skipped */)
 		}
@@ -165,7 +165,7 @@ func TestAGroupThatIsLostWhole(t *testing.T) {
 	for _, o := range r.State.Operations {
 		r.MustApply(t, topology.Finish{Operation: o.ID, Done: true})
 	}
-	groups := topology.DataGroups(r.State)
+	groups := r.State.DataGroups()
 	lostGroup := groups[slices.IndexFunc(groups, func(g topology.Group) bool { return g.Members[0].Node == 2 })].ID
 	r.MustApply(t, topology.Commit{Operations: []topology.Operation{{Body: topology.SetNodeState{Node: 2, State: shardmap.NodeDown}}}})
 	lost := r.State.ShardsOf(lostGroup)
@@ -209,7 +209,7 @@ func TestAShardThatWasHandedOffToNobody(t *testing.T) {
 		handedOff := topology.Claim{Shard: 0, Generation: 1, HandedOff: true}
 		settleGroup(r, t, a, 0 /* skipped */, handedOff)
 		r.WantRefusal(t, topology.RemakeShard{Shard: 0}, "lost")
-		for _, g := range topology.DataGroups(r.State) {
+		for _, g := range r.State.DataGroups() {
 			if g.ID != a {
 				settleGroup(r, t, g.ID, 0 /* skipped */)
 			}
@@ -238,7 +238,7 @@ func TestAShardThatWasHandedOffToNobody(t *testing.T) {
 func TestTwoGroupsThatHandedOffToNobody(t *testing.T) {
 	r := topologytest.AfterBringUp(t, planner.Plan)
 	r.MustApply(t, topology.TakeOver{ClusterID: "new", From: r.State.ClusterID})
-	groups := topology.DataGroups(r.State)
+	groups := r.State.DataGroups()
 	shards := make(map[raft.GroupID]shardmap.ShardID)
 	for _, g := range groups {
 		shards[g.ID] = r.State.ShardsOf(g.ID)[0]

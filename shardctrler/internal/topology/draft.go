@@ -203,7 +203,7 @@ func (d *draft) addConfig(reason string, owners []raft.GroupID, pinned []shardma
 	pinned = carryPins(d, owners, pinned)
 	c := Config{Num: d.Config().Num + 1, Created: d.Time, Reason: Clip(reason), Owners: owners, Pinned: pinned}
 	c.Balancing = d.Config().Balancing
-	for _, g := range DataGroups(&d.State) {
+	for _, g := range d.DataGroups() {
 		cg := ConfigGroup{ID: g.ID}
 		for _, m := range g.Members {
 			cg.Nodes = append(cg.Nodes, m.Node)
@@ -228,7 +228,7 @@ func configsKept(shards int) int {
 // config group was recovered from before its first config. The new config then has no owners either.
 func (s *State) ownersForNewConfig() []raft.GroupID {
 	if s.Has(protocol.Level2) {
-		return Owners(s)
+		return s.Owners()
 	}
 	return s.Config().Owners
 }

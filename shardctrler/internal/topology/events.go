@@ -51,8 +51,8 @@ type Deed struct {
 	Host string
 }
 
-// DeedOf returns the deed that an event records.
-func DeedOf(e *Event) Deed { return Deed{IsOrder: e.isOrder(), Clear: e.clear, Host: e.host} }
+// Deed returns the deed that an event records.
+func (e *Event) Deed() Deed { return Deed{IsOrder: e.isOrder(), Clear: e.clear, Host: e.host} }
 
 // isOrder reports whether an operator has caused the event. The listed kinds come from commands that may have no user.
 func (e *Event) isOrder() bool {

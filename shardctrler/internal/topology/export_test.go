@@ -75,8 +75,6 @@ func KeyOfKind(kind recordKind) recordKey { return recordKey{kind: kind} }
 
 func ClearInEvent(e Event) *clears.Clear { return e.clear }
 
-func MissingInAccess(a Access) MissingRights { return a.missing }
-
 func RecordKeysOf(s *State) []recordKey {
 	keys := []recordKey{{kind: recordMeta}, {kind: recordLost}, {kind: recordLevel}, {kind: recordHolds}, {kind: recordEarlierPins}}
 	for _, n := range s.Nodes {

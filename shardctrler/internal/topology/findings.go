@@ -63,7 +63,7 @@ type ReportFindings struct {
 func (ReportFindings) tag() byte { return tagReportFindings }
 
 func (d *draft) reportFindings(c ReportFindings) {
-	if n, known := NodeOf(&d.State, c.Node); !known || n.State == shardmap.NodeRemoved {
+	if n, known := d.Node(c.Node); !known || n.State == shardmap.NodeRemoved {
 		return
 	}
 	j, _ := Find(d.Journals, c.Node)

@@ -51,7 +51,7 @@ func (d *draft) createGroup(g NewGroup, initial bool) raft.GroupID {
 
 // checkCreate refuses a CreateGroups if there are groups already, or if it does not match the policy.
 func (d *draft) checkCreate(c CreateGroups) error {
-	if len(DataGroups(&d.State)) > 0 || len(d.Configs) > 0 {
+	if len(d.DataGroups()) > 0 || len(d.Configs) > 0 {
 		return Stalef("the first groups exist already")
 	}
 	if uint64(len(c.Groups)) != d.Policy.Groups || len(c.Owners) != len(d.Shards) || len(c.Groups) >= GroupsMax {
@@ -78,11 +78,11 @@ func (s *State) checkNewGroup(g NewGroup) error {
 		return Invalidf("node %d cannot lead a group of nodes %v", phrase.Node(g.Preferred), g.Nodes)
 	}
 	for i, id := range g.Nodes {
-		n, ok := NodeOf(s, id)
+		n, ok := s.Node(id)
 		if !ok || n.State != shardmap.NodeUp {
 			return Stalef("node %d is not up any more", phrase.Node(id))
 		}
-		if err := s.maintenances.checkTarget(id); err != nil {
+		if err := s.Maintenances.checkTarget(id); err != nil {
 			return err
 		}
 		if slices.Contains(g.Nodes[:i], id) {
@@ -114,7 +114,7 @@ func (d *draft) addGroups(c AddGroups) (Added, error) {
 	if len(c.Groups) == 0 || len(c.Groups) > GroupsAddedMax {
 		return Added{}, Invalidf("%s: want 1 to %d at once", phrase.StoredCount(len(c.Groups), "group"), GroupsAddedMax)
 	}
-	if serving := len(ServingGroups(&d.State)); serving+len(c.Groups) > len(d.Shards) || len(d.Groups)+len(c.Groups) > GroupsMax {
+	if serving := len(d.ServingGroups()); serving+len(c.Groups) > len(d.Shards) || len(d.Groups)+len(c.Groups) > GroupsMax {
 		return Added{}, Invalidf("%s and %d more are too many for %s", phrase.StoredCount(serving, "group"), len(c.Groups), phrase.StoredCount(len(d.Shards), "shard"))
 	}
 	for _, g := range c.Groups {
@@ -143,11 +143,11 @@ func (d *draft) removeGroup(c RemoveGroup) (Left, error) {
 	case c.Group == raft.ConfigGroup:
 		return Left{}, Invalidf("group %d is the config group and cannot be removed", c.Group)
 	case !ok:
-		return Left{}, Invalidf("there is no group %d; the groups are %s", c.Group, GroupsText(DataGroups(&d.State)))
+		return Left{}, Invalidf("there is no group %d; the groups are %s", c.Group, GroupsText(d.DataGroups()))
 	case g.Leaving:
 		// This is a retry. The first response may have been lost.
 		return Left{Config: d.Config().Num}, nil
-	case len(ServingGroups(&d.State)) == 1:
+	case len(d.ServingGroups()) == 1:
 		return Left{}, Invalidf("group %d is the last group that takes shards: add another one first with `flotilla group add`", c.Group)
 	}
 	d.turnOffAutoGroups()
@@ -163,7 +163,7 @@ func (d *draft) removeGroup(c RemoveGroup) (Left, error) {
 // fewest moves from the given owners. Shards that are pinned to a group that leaves are no longer pinned. From feature
 // level 8 on, a removal moves only the shards that the removed group serves, to the groups that have the fewest.
 func (d *draft) rebalance(owners []raft.GroupID, reason string, isRemoval bool) {
-	groups, before := ServingGroups(&d.State), Owners(&d.State)
+	groups, before := d.ServingGroups(), d.Owners()
 	owners = d.earlierPins.fallBack(&d.State, owners, groups)
 	pinned := slices.DeleteFunc(slices.Clone(d.Config().Pinned), func(s shardmap.ShardID) bool {
 		return !slices.Contains(groups, owners[s])

@@ -61,7 +61,7 @@ func (h *Holds) HasReplica(key raft.ReplicaKey) bool {
 func (h *Holds) CancelsDrain(node raft.NodeID) bool { return slices.Contains(h.Drains, node) }
 
 // EndCancellation ends what CancelAllMoves has begun.
-func EndCancellation(h *Holds) {
+func (h *Holds) EndCancellation() {
 	h.Cancellation = shardmap.Period{}
 	h.Drains = nil
 	h.CancelsMoreReplicas = false
@@ -88,7 +88,7 @@ func (h *Holds) isZero() bool {
 }
 
 // FixedShards returns the shards that the planner must not reassign, sorted: the pinned ones and the spared ones.
-func FixedShards(h *Holds, pinned []shardmap.ShardID) []shardmap.ShardID {
+func (h *Holds) FixedShards(pinned []shardmap.ShardID) []shardmap.ShardID {
 	if len(h.Spared) == 0 {
 		return pinned
 	}
@@ -136,7 +136,7 @@ func (h *Holds) dropEnded(s *State) bool {
 		return !isLearner
 	})
 	h.Drains = Without(h.Drains, func(id raft.NodeID) bool {
-		n, _ := NodeOf(s, id)
+		n, _ := s.Node(id)
 		return !n.Drain || n.State == shardmap.NodeRemoved
 	})
 	return len(h.Moves)+len(h.Replicas)+len(h.Drains) < before

@@ -136,7 +136,7 @@ func (h *holdsDraft) expire(now int64) {
 		h.d.addEvent("resume-moves", "cluster", "the time of the pause is up")
 	}
 	if isOver(h.Cancellation.Until) {
-		EndCancellation(&h.Holds)
+		h.Holds.EndCancellation()
 		h.d.addEvent("resume-moves", "cluster", "the time of the cancellation is up: the planner may order its copies again")
 	}
 	h.Spared = Without(h.Spared, func(s SparedShard) bool { return isOver(s.Until) })
@@ -193,7 +193,7 @@ func (h *holdsDraft) withdrawBalancing() {
 // removed.
 func (h *holdsDraft) withdrawMoves(reason string, destination func(shardmap.ShardID, Move) raft.GroupID) (count int) {
 	d := h.d
-	owners, moving, missing := slices.Clone(Owners(&d.State)), d.MovingShards(), MissingShards(&d.State)
+	owners, moving, missing := slices.Clone(d.Owners()), d.MovingShards(), d.MissingShards()
 	losesPin := make(map[shardmap.ShardID]bool)
 	for i := range owners {
 		shard := shardmap.ShardID(i)

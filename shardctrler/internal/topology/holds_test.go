@@ -33,7 +33,7 @@ func wantHoldsStored(r *topologytest.Cluster, t *testing.T) {
 
 // beginMove orders a move of a shard, and lets it begin whatever the limits are.
 func beginMove(r *topologytest.Cluster, t *testing.T, shard shardmap.ShardID) topology.OperationID {
-	groups := topology.ServingGroups(r.State)
+	groups := r.State.ServingGroups()
 	to := groups[(slices.Index(groups, r.State.Shards[shard].Group)+1)%len(groups)]
 	id := r.MustApply(t, topology.OrderMove{Shard: shard, To: to}).(topology.Ordered).Move
 	r.State.Moves[len(r.State.Moves)-1].Begun = true
@@ -111,8 +111,8 @@ func TestMarksEndWithTheirCopies(t *testing.T) {
 		return r.Apply(topology.Commit{Operations: []topology.Operation{{Body: b}}}).(topology.Committed).Refused[0]
 	}
 	move := beginMove(r, t, 3)
-	g := topology.DataGroups(r.State)[0]
-	free := r.State.Nodes[slices.IndexFunc(r.State.Nodes, func(n topology.Node) bool { return !topology.HasMember(g, n.ID) })]
+	g := r.State.DataGroups()[0]
+	free := r.State.Nodes[slices.IndexFunc(r.State.Nodes, func(n topology.Node) bool { return !g.HasMember(n.ID) })]
 	members := append(slices.Clone(g.Members), shardmap.Member{Node: free.ID, Learner: true})
 	if err := commit(topology.ChangeMembership{Group: g.ID, Epoch: g.Epoch, Members: members}); err != nil {
 		t.Fatal(err)
@@ -155,7 +155,7 @@ func TestCancelAllLeavesEveryShardWhereItIs(t *testing.T) {
 
 	r.MustApply(t, topology.CancelAllMoves{})
 	wantHoldsStored(r, t)
-	for shard, owner := range topology.Owners(r.State) {
+	for shard, owner := range r.State.Owners() {
 		if owner != r.State.Shards[shard].Group {
 			t.Fatalf("shard %d is in group %d and assigned to group %d", shard, r.State.Shards[shard].Group, owner)
 		}
@@ -205,7 +205,7 @@ func TestAMoveThatHasGivenUpCanBeCancelled(t *testing.T) {
 		id := beginMove(r, t, 3)
 		r.MustApply(t, topology.ReportMove{Move: id, State: topology.MoveCancelled})
 		r.MustApply(t, topology.CancelMove{Move: id})
-		if stays := topology.Owners(r.State)[3] == from; stays != (level == protocol.Level6) {
+		if stays := r.State.Owners()[3] == from; stays != (level == protocol.Level6) {
 			t.Errorf("level %d: the shard is assigned to its source again: %t", level, stays)
 		}
 	}

@@ -14,12 +14,12 @@ import (
 // BestLeaders narrows nodes down to those that are not on probation, then to the fastest, and then to those in the
 // zone for leaders. It skips a step that would leave no node.
 func BestLeaders(s *State, g Group, nodes []raft.NodeID) []raft.NodeID {
-	nodes = FastestLeaders(s, g, GoodNodesOrAll(nodes, func(id raft.NodeID) bool { return IsTrusted(s, id) }))
+	nodes = FastestLeaders(s, g, GoodNodesOrAll(nodes, func(id raft.NodeID) bool { return s.IsTrusted(id) }))
 	if s.Policy.LeaderZone == "" {
 		return nodes
 	}
 	return GoodNodesOrAll(nodes, func(id raft.NodeID) bool {
-		n, _ := NodeOf(s, id)
+		n, _ := s.Node(id)
 		return n.Zone == s.Policy.LeaderZone
 	})
 }
@@ -37,12 +37,12 @@ func GoodNodesOrAll(nodes []raft.NodeID, isGood func(raft.NodeID) bool) []raft.N
 // is down, slow or in maintenance, the map names another voter that is up instead. All releases must report the same map
 // for the same state, so each rule waits for its feature level.
 func FirstToAsk(s *State, g Group) raft.NodeID {
-	if n, _ := NodeOf(s, g.Preferred); (n.State != shardmap.NodeDown && !MustHandOver(s, n.ID)) || !s.Has(protocol.Level5) {
+	if n, _ := s.Node(g.Preferred); (n.State != shardmap.NodeDown && !MustHandOver(s, n.ID)) || !s.Has(protocol.Level5) {
 		return g.Preferred
 	}
 	var voters []raft.NodeID
 	for _, m := range g.Members {
-		if n, known := NodeOf(s, m.Node); known && n.State == shardmap.NodeUp && !m.Learner && !s.maintenances.Has(n.ID) {
+		if n, known := s.Node(m.Node); known && n.State == shardmap.NodeUp && !m.Learner && !s.Maintenances.Has(n.ID) {
 			voters = append(voters, m.Node)
 		}
 	}
@@ -73,14 +73,14 @@ func standInForSlots(s *State, g Group, voters []raft.NodeID) raft.NodeID {
 
 // SpeedInGroup is like SpeedAsLeader, but also ignores the distance of a node that an operator has chosen for the group.
 func SpeedInGroup(s *State, g Group, id raft.NodeID) Speed {
-	if r, _ := Find(s.speeds, id); id == g.Preferred && r.Verdict.Speed == Distant && slices.Contains(r.chosenFor, g.ID) {
+	if r, _ := Find(s.Speeds, id); id == g.Preferred && r.Verdict.Speed == Distant && slices.Contains(r.chosenFor, g.ID) {
 		return Fast
 	}
 	return SpeedAsLeader(s, id)
 }
 
 // MustHandOver reports whether a node should give up its leaderships without delay.
-func MustHandOver(s *State, id raft.NodeID) bool { return IsSlow(s, id) || s.maintenances.Has(id) }
+func MustHandOver(s *State, id raft.NodeID) bool { return s.IsSlow(id) || s.Maintenances.Has(id) }
 
 // FastestLeaders narrows nodes down to those with the best speed among them. The group may be zero.
 func FastestLeaders(s *State, g Group, nodes []raft.NodeID) []raft.NodeID {

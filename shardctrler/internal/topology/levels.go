@@ -55,8 +55,8 @@ func (d *draft) raiseLevel(c RaiseLevel) error {
 	}
 	// At level 1, a recovery may have left a config that assigns no shards. From level 2 on, each config must assign
 	// them all.
-	if len(DataGroups(&d.State)) > 0 && len(d.Config().Owners) == 0 {
-		d.addConfig("the config group was recovered from before its first config: each shard belongs where it is", Owners(&d.State), nil)
+	if len(d.DataGroups()) > 0 && len(d.Config().Owners) == 0 {
+		d.addConfig("the config group was recovered from before its first config: each shard belongs where it is", d.Owners(), nil)
 	}
 	d.addEvent("raise-level", "cluster", fmt.Sprintf("from feature level %d to %d, by %s; prepared nodes: %s", previousLevel, c.Level, c.By, phrase.IDs(c.Nodes)))
 	if reachesLevel9 {

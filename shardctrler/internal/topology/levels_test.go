@@ -157,7 +157,7 @@ func TestTimeFollowsClocksBack(t *testing.T) {
 		}
 		now := time.Duration(r.State.Time) * time.Millisecond
 		applyAt(r, now+ahead, topology.Commit{Operations: []topology.Operation{{Body: topology.SetNodeState{Node: 3, State: shardmap.NodeDown}}}})
-		if n, _ := topology.NodeOf(r.State, 3); n.State != shardmap.NodeDown {
+		if n, _ := r.State.Node(3); n.State != shardmap.NodeDown {
 			t.Fatalf("node 3 is %+v, want it down", n)
 		}
 		applyAt(r, now+ahead-500*time.Millisecond, topology.Prefer{Group: 2, Node: 2})
@@ -166,7 +166,7 @@ func TestTimeFollowsClocksBack(t *testing.T) {
 		}
 		events := len(r.State.Events)
 		applyAt(r, now+time.Second, topology.Finish{})
-		n, _ := topology.NodeOf(r.State, 3)
+		n, _ := r.State.Node(3)
 		if level == 1 {
 			if r.State.Time != (now+ahead).Milliseconds() || len(r.State.Events) != events {
 				t.Error("at level 1 the time ran backwards")

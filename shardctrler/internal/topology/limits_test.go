@@ -54,7 +54,7 @@ func TestThePlannerCanCreateAnyGroupCountThatInitAccepts(t *testing.T) {
 			continue
 		}
 		committed := r.Apply(topology.Commit{Operations: planner.Plan(r.State, topologytest.AllUp(r.State))}).(topology.Committed)
-		if err := errors.Join(committed.Refused...); err != nil || len(topology.DataGroups(r.State)) != int(groups) {
+		if err := errors.Join(committed.Refused...); err != nil || len(r.State.DataGroups()) != int(groups) {
 			t.Errorf("Init accepted %d groups, but they cannot be created: %v", groups, err)
 		}
 	}

@@ -42,7 +42,7 @@ func (d *draft) reassign(o Operation, r Reassign) error {
 	if len(r.Shards) == 0 || len(r.Shards) > ReassignsMax {
 		return Invalidf("%d shards to be reassigned: it must be 1 to %d", len(r.Shards), ReassignsMax)
 	}
-	owners, err := d.ownersAfter(r.Shards, ServingGroups(&d.State))
+	owners, err := d.ownersAfter(r.Shards, d.ServingGroups())
 	if err != nil {
 		return err
 	}

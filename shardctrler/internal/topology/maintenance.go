@@ -36,12 +36,6 @@ func (m Maintenance) Text() string { return "in maintenance until " + TimeText(m
 // Maintenances is sorted by node.
 type Maintenances []Maintenance
 
-// MaintenancesOf returns the maintenances of a state. The caller must not change them.
-func MaintenancesOf(s *State) Maintenances { return s.maintenances }
-
-// SetMaintenances replaces the maintenances in a copy of a state, as a forecast needs. It stores nothing.
-func SetMaintenances(s *State, all Maintenances) { s.maintenances = all }
-
 // Has reports whether a node is in maintenance.
 func (all Maintenances) Has(node raft.NodeID) bool {
 	_, found := Find(all, node)
@@ -50,17 +44,17 @@ func (all Maintenances) Has(node raft.NodeID) bool {
 
 // MaintenanceEnds maps the ID of each node in maintenance to the time of the end, in Unix milliseconds.
 func MaintenanceEnds(s *State) map[uint64]int64 {
-	ends := make(map[uint64]int64, len(s.maintenances))
-	for _, m := range s.maintenances {
+	ends := make(map[uint64]int64, len(s.Maintenances))
+	for _, m := range s.Maintenances {
 		ends[uint64(m.Node)] = m.Until
 	}
 	return ends
 }
 
 // NextExpiry returns the earliest time at which an ExpireHolds ends a hold or a maintenance, or 0 if there is none.
-func NextExpiry(s *State) int64 {
+func (s *State) NextExpiry() int64 {
 	earliest := s.Holds.NextExpiry()
-	for _, m := range s.maintenances {
+	for _, m := range s.Maintenances {
 		earliest = min(cmp.Or(earliest, m.Until), m.Until)
 	}
 	return earliest
@@ -87,7 +81,7 @@ func (c MaintainNode) text() string {
 // Check returns the reason to refuse the order, or nil. The leader passes what it observes, so that replicas that are
 // damaged or behind do not count. The state machine checks again without an observation.
 func (c MaintainNode) Check(s *State, o Observed) error {
-	switch n, known := NodeOf(s, c.Node); {
+	switch n, known := s.Node(c.Node); {
 	case !s.Has(protocol.Level7):
 		return ErrMaintenanceNeedsLevel7
 	case !known || n.State == shardmap.NodeRemoved:
@@ -98,7 +92,7 @@ func (c MaintainNode) Check(s *State, o Observed) error {
 		return nil
 	case c.For < limits.MaintenanceMin || c.For > limits.MaintenanceMax:
 		return Invalidf("a maintenance of %v: want %v to %.0fh", c.For, limits.MaintenanceMin, limits.MaintenanceMax.Hours())
-	case n.State == shardmap.NodeDown && s.maintenances.Has(n.ID):
+	case n.State == shardmap.NodeDown && s.Maintenances.Has(n.ID):
 		// A renewal is checked only while the node runs, because a script would then go on to stop it.
 		return nil
 	}
@@ -114,7 +108,7 @@ func (c MaintainNode) applyTo(d *draft) any {
 		return nil
 	}
 	m := Maintenance{Node: c.Node, Until: d.Time + c.For.Milliseconds()}
-	put(d, (*[]Maintenance)(&d.maintenances), m)
+	put(d, (*[]Maintenance)(&d.Maintenances), m)
 	d.mapChanged()
 	d.addEvent("maintenance", SubjectNode(c.Node), "an operator puts it "+m.Text())
 	return nil
@@ -122,19 +116,19 @@ func (c MaintainNode) applyTo(d *draft) any {
 
 // endMaintenance does nothing if the node is not in maintenance.
 func endMaintenance(d *draft, node raft.NodeID, reason string) {
-	if !d.maintenances.Has(node) {
+	if !d.Maintenances.Has(node) {
 		return
 	}
-	if n, _ := NodeOf(&d.State, node); n.State == shardmap.NodeDown {
+	if n, _ := d.Node(node); n.State == shardmap.NodeDown {
 		reason += "; the node is still down, so replace-after applies again"
 	}
-	remove(d, (*[]Maintenance)(&d.maintenances), node)
+	remove(d, (*[]Maintenance)(&d.Maintenances), node)
 	d.mapChanged()
 	d.addEvent("maintenance-ended", SubjectNode(node), reason)
 }
 
 func expireMaintenances(d *draft, now int64) {
-	for _, m := range slices.Clone(d.maintenances) {
+	for _, m := range slices.Clone(d.Maintenances) {
 		if m.Until <= now {
 			endMaintenance(d, m.Node, "its time is up")
 		}
@@ -143,9 +137,9 @@ func expireMaintenances(d *draft, now int64) {
 
 // setMaintenancesBack keeps the remaining times after the clocks were corrected by the given amount.
 func setMaintenancesBack(d *draft, aheadMs int64) {
-	for _, m := range d.maintenances {
+	for _, m := range d.Maintenances {
 		m.Until = max(1, m.Until-aheadMs)
-		put(d, (*[]Maintenance)(&d.maintenances), m)
+		put(d, (*[]Maintenance)(&d.Maintenances), m)
 		d.mapChanged()
 	}
 }

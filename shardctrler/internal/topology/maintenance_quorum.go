@@ -43,8 +43,8 @@ func (q QuorumCheck) checkStop(node raft.NodeID) error {
 // given up may still take effect, so even a learner may be a voter by now.
 func (q QuorumCheck) checkReports(node raft.NodeID) error {
 	for _, g := range q.State.Groups {
-		switch observed, isReported := ObservedGroupOf(&q.Observed, g.ID); {
-		case !HasMember(g, node):
+		switch observed, isReported := q.Observed.Group(g.ID); {
+		case !g.HasMember(node):
 		case !isReported:
 			return Stalef("node %d cannot stop safely: no leader has reported group %d; try again", phrase.Node(node), g.ID)
 		case observed.Joint || observed.Epoch != g.Epoch:
@@ -65,10 +65,10 @@ func (q QuorumCheck) whyNeeded(g Group, node raft.NodeID) phrase.Text {
 
 // WhyLost says why a group cannot rely on a member, or returns "".
 func (q QuorumCheck) WhyLost(group raft.GroupID, member shardmap.Member) string {
-	if m, found := Find(q.State.maintenances, member.Node); found {
+	if m, found := Find(q.State.Maintenances, member.Node); found {
 		return "is " + m.Text()
 	}
-	observed, _ := ObservedGroupOf(&q.Observed, group)
+	observed, _ := q.Observed.Group(group)
 	switch i := slices.IndexFunc(observed.Members, func(m ObservedMember) bool { return m.Node == member.Node }); {
 	case !q.State.IsUp(member.Node):
 		return "is down"

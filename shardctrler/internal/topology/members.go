@@ -32,7 +32,7 @@ func (d *draft) observe(c Observe) error {
 	}
 	d.addUnknownNodes(g.Members)
 	d.putGroup(g)
-	placement := PlacementOf(&d.State, g.ID)
+	placement := d.Placement(g.ID)
 	placement.withMembers(g).store(d, placement)
 	o, pending := d.PendingFor(g.ID)
 	if b, isRecover := o.Body.(Recover); pending && isRecover && c.Epoch >= b.Epoch {
@@ -62,10 +62,10 @@ func (d *draft) prefer(c Prefer) error {
 	if !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == c.Node && !m.Learner }) {
 		return Invalidf("node %d has no voting replica of group %d; the members (replica@node) are %s", phrase.Node(c.Node), c.Group, MembersText(g.Members))
 	}
-	if n, _ := NodeOf(&d.State, c.Node); n.State != shardmap.NodeUp {
+	if n, _ := d.Node(c.Node); n.State != shardmap.NodeUp {
 		return Stalef("node %d cannot lead group %d: it is %v", phrase.Node(c.Node), c.Group, n.State)
 	}
-	if err := d.maintenances.checkTarget(c.Node); err != nil {
+	if err := d.Maintenances.checkTarget(c.Node); err != nil {
 		return err
 	}
 	if g.Preferred != c.Node {
@@ -87,7 +87,7 @@ func (d *draft) commitTransfer(o Operation, t TransferLeader) error {
 	if !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == t.To && !m.Learner }) {
 		return Stalef("node %d has no voting replica of group %d", phrase.Node(t.To), t.Group)
 	}
-	if err := d.maintenances.checkTarget(t.To); err != nil {
+	if err := d.Maintenances.checkTarget(t.To); err != nil {
 		return err
 	}
 	d.addPending(o)
@@ -164,7 +164,7 @@ func (d *draft) checkMembers(g Group, members []shardmap.Member) error {
 	}
 	voters := 0
 	for i, m := range members {
-		n, ok := NodeOf(&d.State, m.Node)
+		n, ok := d.Node(m.Node)
 		cannotJoin := m.Replica == 0 && n.State != shardmap.NodeUp
 		if !ok || cannotJoin {
 			return Stalef("node %d takes no replicas: it is %v", phrase.Node(m.Node), n.State)
@@ -189,7 +189,7 @@ func (d *draft) checkMembers(g Group, members []shardmap.Member) error {
 	if voters == 0 {
 		return Invalidf("a membership of group %d without voters", g.ID)
 	}
-	return d.maintenances.CheckChange(g, members)
+	return d.Maintenances.CheckChange(g, members)
 }
 
 // SortedMembers returns a copy of members, sorted by replica ID.

@@ -59,7 +59,7 @@ func (d *draft) orderMove(c OrderMove) (Ordered, error) {
 	if c.To == 0 {
 		return d.unpin(c.Shard)
 	}
-	if m, moving := MoveOf(&d.State, c.Shard); moving && m.To == c.To && !m.Cancel && Owners(&d.State)[c.Shard] == c.To {
+	if m, moving := d.MoveOfShard(c.Shard); moving && m.To == c.To && !m.Cancel && d.Owners()[c.Shard] == c.To {
 		if _, pinned := slices.BinarySearch(d.Config().Pinned, c.Shard); pinned {
 			// This is a retry. The first response may have been lost.
 			return Ordered{Move: m.ID, Config: d.Config().Num}, nil
@@ -73,7 +73,7 @@ func (d *draft) orderMove(c OrderMove) (Ordered, error) {
 	if _, pinned := slices.BinarySearch(config.Pinned, c.Shard); pinned && config.Owners[c.Shard] == c.To && d.Shards[c.Shard].Group == c.To {
 		return Ordered{Config: config.Num}, nil
 	}
-	owners := slices.Clone(Owners(&d.State))
+	owners := slices.Clone(d.Owners())
 	owners[c.Shard] = c.To
 	d.addConfig(reason, owners, withShard(config.Pinned, c.Shard))
 	MoveShards{Shards: []Reassigned{Reassigned(c)}}.supersede(d)
@@ -110,17 +110,17 @@ func (d *draft) checkOrderedMove(c OrderMove) error {
 	if uint64(c.Shard) >= uint64(len(d.Shards)) {
 		return Invalidf("there is no shard %d: the shards are 0 to %d", c.Shard, len(d.Shards)-1)
 	}
-	if err := Reassigned(c).checkMovable(&d.State, MissingShards(&d.State)); err != nil {
+	if err := Reassigned(c).checkMovable(&d.State, d.MissingShards()); err != nil {
 		return err
 	}
-	if m, moving := MoveOf(&d.State, c.Shard); moving {
+	if m, moving := d.MoveOfShard(c.Shard); moving {
 		if m.State == MoveServed {
 			return Stalef("shard %d has just moved to group %d, and move %d is still being verified: wait for it with `flotilla move wait %d`", c.Shard, m.To, m.ID, m.ID)
 		}
 		return Stalef("shard %d is moving from group %d to group %d: wait with `flotilla move wait %d`, or cancel with `flotilla move cancel %d`",
 			c.Shard, m.From, m.To, m.ID, m.ID)
 	}
-	if d.Shards[c.Shard].Group == c.To && Owners(&d.State)[c.Shard] == c.To && !d.Has(protocol.Level6) {
+	if d.Shards[c.Shard].Group == c.To && d.Owners()[c.Shard] == c.To && !d.Has(protocol.Level6) {
 		return Invalidf("shard %d is already in group %d; the other groups are %s", c.Shard, c.To, d.otherTargetsText(c.To))
 	}
 	active := 0
@@ -135,8 +135,8 @@ func (d *draft) checkOrderedMove(c OrderMove) error {
 	return nil
 }
 
-// CheckOrderMove returns the error with which the move of a shard would be refused now, or nil.
-func CheckOrderMove(s *State, c OrderMove) error {
+// Check returns the error with which the move of a shard would be refused now, or nil.
+func (c OrderMove) Check(s *State) error {
 	return newDraft(s, s.Applied+1, s.Time).checkOrderedMove(c)
 }
 
@@ -154,13 +154,13 @@ func (d *draft) commitMove(o Operation, s StartMove) error {
 	if uint64(s.Shard) >= uint64(len(d.Shards)) || len(d.Configs) == 0 {
 		return Stalef("there is no shard %d", s.Shard)
 	}
-	if assignment := d.Shards[s.Shard]; assignment.Group != s.From || assignment.Generation != s.Generation || Owners(&d.State)[s.Shard] != s.To || s.From == s.To {
+	if assignment := d.Shards[s.Shard]; assignment.Group != s.From || assignment.Generation != s.Generation || d.Owners()[s.Shard] != s.To || s.From == s.To {
 		return Stalef("shard %d is at group %d in generation %d", s.Shard, assignment.Group, assignment.Generation)
 	}
 	if g, ok := d.Group(s.To); !ok || !g.Born {
 		return Stalef("group %d takes no shards", s.To)
 	}
-	if m, moving := MoveOf(&d.State, s.Shard); moving {
+	if m, moving := d.MoveOfShard(s.Shard); moving {
 		return Stalef("shard %d is in move %d", s.Shard, m.ID)
 	}
 	d.startMove(s, o.Reason, false /* wasPinned */)
@@ -174,7 +174,7 @@ func (d *draft) cancelMove(c CancelMove) error {
 		return Invalidf("there is no move %d, or it ended long ago and is no longer stored", c.Move)
 	case m.State == MoveServed:
 		return Stalef("it is too late to cancel move %d: shard %d is already served by group %d. To move it back, wait until it is verified, then run `flotilla shard move %d %d`", m.ID, m.Shard, m.To, m.Shard, m.From)
-	case m.isInterrupted(&d.State) && Owners(&d.State)[m.Shard] == m.To:
+	case m.isInterrupted(&d.State) && d.Owners()[m.Shard] == m.To:
 		// The shard is still assigned to the target, so the planner would move it again.
 		if !m.Active() && (d.Unsettled(m.From) || d.Unsettled(m.To)) {
 			// The groups may have finished a move that the config group has forgotten.
@@ -202,7 +202,7 @@ func (d *draft) cancelMove(c CancelMove) error {
 	d.putMove(m)
 	reason := fmt.Sprintf("an operator wants move %d cancelled: shard %d stays at group %d", m.ID, m.Shard, m.From)
 	config := d.Config()
-	owners, pinned := slices.Clone(Owners(&d.State)), config.Pinned
+	owners, pinned := slices.Clone(d.Owners()), config.Pinned
 	owners[m.Shard] = m.From
 	if !m.Pinned {
 		pinned = withoutShard(pinned, m.Shard)
@@ -222,7 +222,7 @@ func (m Move) isInterrupted(s *State) bool {
 
 // checkNotRepeated refuses the cancellation of an interrupted move, if another move or order has taken its place.
 func (m Move) checkNotRepeated(s *State) error {
-	if next, moving := MoveOf(s, m.Shard); moving && next.ID != m.ID {
+	if next, moving := s.MoveOfShard(m.Shard); moving && next.ID != m.ID {
 		return Stalef("move %d was interrupted, and move %d has taken its place: run `flotilla move cancel %[2]d`", m.ID, next.ID)
 	}
 	if now := s.Shards[m.Shard]; now.Group != m.From || now.Generation != m.Generation {
@@ -324,13 +324,13 @@ func (d *draft) recordHandOff(m Move) {
 // keepAt makes a config that assigns a shard to the group where it has ended up, unless that group is being removed.
 func (d *draft) keepAt(m Move, group raft.GroupID, reason string) {
 	config := d.Config()
-	if g, ok := d.Group(group); !ok || g.Leaving || Owners(&d.State)[m.Shard] == group {
+	if g, ok := d.Group(group); !ok || g.Leaving || d.Owners()[m.Shard] == group {
 		return
 	}
 	if d.Has(protocol.Level6) && m.isOverruled(config) {
 		return
 	}
-	owners := slices.Clone(Owners(&d.State))
+	owners := slices.Clone(d.Owners())
 	owners[m.Shard] = group
 	pinned := config.Pinned
 	if group == m.From && d.Has(protocol.Level7) {

@@ -121,7 +121,7 @@ func TestAQueuedMoveFollowsTheConfig(t *testing.T) {
 // The concurrent moves of a node are limited, however many groups it leads.
 func TestMovesAtANode(t *testing.T) {
 	d := topology.NewDraft(topologytest.AfterBringUp(t, planner.Plan).State, 1_000 /* index */, 1_000_000 /* stamp */)
-	groups := slices.Clone(topology.DataGroups(&d.State))
+	groups := slices.Clone(d.DataGroups())
 	for _, g := range groups {
 		g.Preferred = 1
 		d.PutGroup(g)

@@ -45,7 +45,7 @@ func (b BeginMoves) commit(d *draft) error {
 }
 
 // MayYield reports whether a move takes room at its target, and can still be cancelled.
-func MayYield(m Move) bool { return m.Begun && m.State == MoveOrdered && !m.Cancel }
+func (m Move) MayYield() bool { return m.Begun && m.State == MoveOrdered && !m.Cancel }
 
 // YieldMoves cancels moves that have begun, but leaves their shards assigned to the targets. So the planner orders them
 // again when there is room. It takes effect when it is committed, and exists from feature level 6 on.
@@ -66,7 +66,7 @@ func (y YieldMoves) commit(d *draft) error {
 	}
 	hasYielded := false
 	for _, id := range y.Moves {
-		if m, _ := d.Move(id); MayYield(m) {
+		if m, _ := d.Move(id); m.MayYield() {
 			m.Cancel, m.Yielded = true, true
 			d.putMove(m)
 			d.addMoveEvent(m, "cancel-move", "a repair needs its room on the disks; the planner orders it again")

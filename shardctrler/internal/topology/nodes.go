@@ -153,7 +153,7 @@ func checkIdentity(s *State, c Register) (knownNode Node, isKnown bool, err erro
 		return Node{}, false, fmt.Errorf("%w: it belongs to %s, and this cluster is %s", ErrOtherCluster, c.ClusterID, s.ClusterID)
 	}
 	knownNode, isKnown = s.byRandomID(c.RandomID)
-	nodeWithID, idTaken := NodeOf(s, c.Node)
+	nodeWithID, idTaken := s.Node(c.Node)
 	// A node without a random ID is a placeholder that addUnknownNodes has added.
 	idTaken = idTaken && nodeWithID.RandomID != ""
 	switch {
@@ -191,7 +191,7 @@ func (r Registration) String() string {
 // node that was being drained when it went down is drained again when it comes back. It removes a node only if
 // that is obsolete.
 func (d *draft) setNodeState(o Operation, c SetNodeState) error {
-	n, ok := NodeOf(&d.State, c.Node)
+	n, ok := d.Node(c.Node)
 	if ok && c.State == shardmap.NodeRemoved && IsObsolete(&d.State, n) {
 		markRemoved(d, n)
 		d.addOperationEvent(d.withID(o), c.Kind(), SubjectNode(n.ID), fmt.Sprintf("%v: %s", c.State, o.Reason))
@@ -217,7 +217,7 @@ func (d *draft) drainNode(c DrainNode) error {
 		err, _ := asMany.applyTo(d).(error)
 		return err
 	}
-	n, ok := NodeOf(&d.State, c.Node)
+	n, ok := d.Node(c.Node)
 	switch {
 	case !ok || n.State == shardmap.NodeRemoved:
 		return Invalidf("there is no node %d", phrase.Node(c.Node))
@@ -264,7 +264,7 @@ func ReplicasAt(s *State, node raft.NodeID) (n int) {
 }
 
 func (d *draft) removeNode(c RemoveNode) error {
-	n, ok := NodeOf(&d.State, c.Node)
+	n, ok := d.Node(c.Node)
 	switch {
 	case !ok:
 		return Invalidf("there is no node %d", phrase.Node(c.Node))
@@ -294,7 +294,7 @@ func markRemoved(d *draft, n Node) {
 	n.State, n.Since = shardmap.NodeRemoved, d.Time
 	d.putNode(n)
 	n.dropPins(d)
-	removeIfPresent(d, &d.speeds, n.ID)
+	removeIfPresent(d, &d.Speeds, n.ID)
 	removeIfPresent(d, &d.Failures, n.ID)
 	removeIfPresent(d, &d.Journals, n.ID)
 	endMaintenance(d, n.ID, "the node is removed")
@@ -314,7 +314,7 @@ func (d *draft) checkQuorumsWithout(n Node) error {
 				isVoter = true
 				continue
 			}
-			if node, ok := NodeOf(&d.State, m.Node); ok && (node.State == shardmap.NodeUp || node.State == shardmap.NodeDraining) {
+			if node, ok := d.Node(m.Node); ok && (node.State == shardmap.NodeUp || node.State == shardmap.NodeDraining) {
 				votersUp++
 			}
 		}

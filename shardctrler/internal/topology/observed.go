@@ -16,10 +16,10 @@ type Observed struct {
 	Nodes []ObservedNode
 	// Groups is sorted by ID. It has only the groups whose leaders have reported.
 	Groups []ObservedGroup
-	// seemSlow lists the nodes whose present round trips are slow. It is empty below feature level 7.
-	seemSlow []raft.NodeID
-	// standings is only for explanations. No plan may use it, because decisions do not store it.
-	standings map[raft.NodeID]*Standing
+	// SeemSlow lists the nodes whose present round trips are slow. It is empty below feature level 7.
+	SeemSlow []raft.NodeID
+	// Standings is only for explanations. No plan may use it, because decisions do not store it.
+	Standings map[raft.NodeID]*Standing
 	// The field Quiet is the time since a config was last created or a shard last moved, as far as this node knows.
 	// Loads that were measured before then are outdated.
 	Quiet time.Duration
@@ -36,8 +36,8 @@ type Observed struct {
 	Ending []OperationID
 	// Imports holds the running moves that have copied something, sorted by ID. It is used from feature level 6 on.
 	Imports []ObservedImport
-	// strains is set by TrackLoads.
-	strains Strains
+	// Strains is set by TrackLoads.
+	Strains Strains
 }
 
 // ObservedImport is how much of its shard the target of a move has received.
@@ -47,8 +47,8 @@ type ObservedImport struct {
 	ReceivedBytes, TotalBytes int64
 }
 
-// ObservedGroupOf returns what is observed of a group, or false if its leader has not reported.
-func ObservedGroupOf(o *Observed, id raft.GroupID) (ObservedGroup, bool) {
+// Group returns what is observed of a group, or false if its leader has not reported.
+func (o *Observed) Group(id raft.GroupID) (ObservedGroup, bool) {
 	i, ok := slices.BinarySearchFunc(o.Groups, id, func(g ObservedGroup, id raft.GroupID) int { return cmp.Compare(g.ID, id) })
 	if !ok {
 		return ObservedGroup{}, false
@@ -73,16 +73,16 @@ type ObservedNode struct {
 	// MovesMax is how many moves the node's pace allows out of the groups that it leads, and separately into them. It is 0
 	// if the node has not reported yet. It is used from feature level 6 on.
 	MovesMax uint64
-	// busyMillicores is the processor time that the node has used in about the last ten seconds, for any work, in
+	// BusyMillicores is the processor time that the node has used in about the last ten seconds, for any work, in
 	// thousandths of a core. It is 0 if it is unknown, and below feature level 7.
-	busyMillicores uint64
-	// hostShareMillicores is the node's part of a machine that it shares. It changes with the load, so the layout ignores it.
+	BusyMillicores uint64
+	// HostShareMillicores is the node's part of a machine that it shares. It changes with the load, so the layout ignores it.
 	// It is 0 if the node is alone there, and below feature level 7.
-	hostShareMillicores uint64
+	HostShareMillicores uint64
 }
 
-// CoresOf returns the cores that the node may use, or 1 if it has not reported them.
-func CoresOf(n ObservedNode) float64 {
+// UsableCores returns the cores that the node may use, or 1 if it has not reported them.
+func (n ObservedNode) UsableCores() float64 {
 	cores := float64(max(1, n.Cores))
 	if n.Millicores > 0 {
 		return min(cores, float64(n.Millicores)/1000)

@@ -36,13 +36,13 @@ func (c DrainNodes) has(node raft.NodeID) bool {
 }
 
 // WithoutFulfilled checks the order, and returns it with only the nodes that it changes.
-func WithoutFulfilled(c DrainNodes, s *State) (DrainNodes, error) {
+func (c DrainNodes) WithoutFulfilled(s *State) (DrainNodes, error) {
 	rest := DrainNodes{Back: c.Back}
 	if len(c.Nodes) == 0 {
 		return rest, Invalidf("the order names no node")
 	}
 	for i, id := range c.Nodes {
-		switch n, ok := NodeOf(s, id); {
+		switch n, ok := s.Node(id); {
 		case !ok || n.State == shardmap.NodeRemoved:
 			return rest, Invalidf("there is no node %d", phrase.Node(id))
 		case i > 0 && id <= c.Nodes[i-1]:
@@ -71,7 +71,7 @@ func (c DrainNodes) checkOthers(s *State) error {
 		}
 	}
 	switch {
-	case replicas == 0 || len(DataGroups(s)) == 0 || nodesUp >= s.Policy.Replicas:
+	case replicas == 0 || len(s.DataGroups()) == 0 || nodesUp >= s.Policy.Replicas:
 		return nil
 	case len(c.Nodes) == 1:
 		return Stalef("node %d has %s. Without it %s up, and a group needs %d: add a node first",
@@ -83,7 +83,7 @@ func (c DrainNodes) checkOthers(s *State) error {
 
 func (c DrainNodes) applyTo(d *draft) any {
 	named := c.Nodes
-	c, err := WithoutFulfilled(c, &d.State)
+	c, err := c.WithoutFulfilled(&d.State)
 	if err != nil {
 		return err
 	}
@@ -93,12 +93,12 @@ func (c DrainNodes) applyTo(d *draft) any {
 		}
 	}
 	for _, id := range c.Nodes {
-		n, _ := NodeOf(&d.State, id)
+		n, _ := d.Node(id)
 		d.setDrain(n, !c.Back)
 	}
 	for _, g := range d.Groups {
 		if c.Back && c.hasVoterOf(g) {
-			PlacementOf(&d.State, g.ID).abandoningLearners(g).store(d, Placement{})
+			d.Placement(g.ID).abandoningLearners(g).store(d, Placement{})
 		}
 	}
 	if c.Back && d.Policy.AutoGroups {
@@ -115,11 +115,11 @@ func (c DrainNodes) hasVoterOf(g Group) bool {
 // have begun it, because an operator's removal fixes the number of groups.
 func (c DrainNodes) keepGroups(d *draft) {
 	isAway := func(m shardmap.Member) bool {
-		n, _ := NodeOf(&d.State, m.Node)
+		n, _ := d.Node(m.Node)
 		return n.State != shardmap.NodeUp
 	}
-	kept, shardCounts := make(map[raft.GroupID]bool), ShardCounts(&d.State)
-	for _, g := range DataGroups(&d.State) {
+	kept, shardCounts := make(map[raft.GroupID]bool), d.ShardCounts()
+	for _, g := range d.DataGroups() {
 		if g.Leaving && g.Born && shardCounts[g.ID] > 0 && c.hasVoterOf(g) && !slices.ContainsFunc(g.Members, isAway) {
 			kept[g.ID] = true
 			editHolds(d).keepGroup(g, "an operator ends a drain")
@@ -128,7 +128,7 @@ func (c DrainNodes) keepGroups(d *draft) {
 	if len(kept) == 0 {
 		return
 	}
-	owners, pinned := slices.Clone(Owners(&d.State)), d.Config().Pinned
+	owners, pinned := slices.Clone(d.Owners()), d.Config().Pinned
 	var staying []Reassigned
 	for i, assignment := range d.Shards {
 		if _, isPinned := slices.BinarySearch(pinned, shardmap.ShardID(i)); kept[assignment.Group] && !isPinned {

@@ -50,8 +50,8 @@ func (p Placement) abandoningLearners(g Group) Placement {
 
 // abandonLearners ends the copies that a higher number of replicas has caused. Those that a group needs go on.
 func abandonLearners(d *draft) {
-	for _, g := range DataGroups(&d.State) {
-		PlacementOf(&d.State, g.ID).abandoningLearners(g).store(d, Placement{})
+	for _, g := range d.DataGroups() {
+		d.Placement(g.ID).abandoningLearners(g).store(d, Placement{})
 	}
 }
 
@@ -108,7 +108,7 @@ func hasVoter(g Group, node raft.NodeID) bool {
 // checkPlacement refuses a change of members that was planned without knowing the latest orders on its group.
 func (c Commit) checkPlacement(s *State, o Operation) error {
 	change, isChange := o.Body.(ChangeMembership)
-	if isChange && c.Applied != 0 && PlacementOf(s, change.Group).Changed > c.Applied {
+	if isChange && c.Applied != 0 && s.Placement(change.Group).Changed > c.Applied {
 		return Stalef("an order on the replicas of group %d is newer than the plan", change.Group)
 	}
 	return nil
@@ -128,11 +128,11 @@ func (c MoveReplica) text() string {
 	return fmt.Sprintf("group move-replica %d %d %d", c.Group, c.From, c.To)
 }
 
-// CheckMoveReplica returns the error with which the order would be refused now, or nil.
-func CheckMoveReplica(c MoveReplica, s *State) error {
+// Check returns the error with which the order would be refused now, or nil.
+func (c MoveReplica) Check(s *State) error {
 	g, exists := s.Group(c.Group)
-	to, isKnown := NodeOf(s, c.To)
-	pending, isPending := PlacementOf(s, c.Group).Pending()
+	to, isKnown := s.Node(c.To)
+	pending, isPending := s.Placement(c.Group).Pending()
 	switch {
 	case !exists:
 		return Invalidf("there is no group %d; the groups are %s", c.Group, GroupsText(s.Groups))
@@ -154,15 +154,15 @@ func CheckMoveReplica(c MoveReplica, s *State) error {
 		return nil
 	case !hasVoter(g, c.From):
 		return Stalef("node %d has no voting replica of group %d; the members (replica@node) are %s", phrase.Node(c.From), g.ID, MembersText(g.Members))
-	case s.maintenances.Has(c.To):
-		return s.maintenances.checkTarget(c.To)
+	case s.Maintenances.Has(c.To):
+		return s.Maintenances.checkTarget(c.To)
 	case to.State != shardmap.NodeUp:
 		return Stalef("node %d takes no replicas: it is %v", phrase.Node(c.To), to.State)
 	case isPending && pending.From != c.From:
 		return Stalef("a replica of group %d is still moving from node %d to node %d: wait for it, or run `flotilla group unpin %d`",
 			g.ID, phrase.Node(pending.From), phrase.Node(pending.Node), g.ID)
 	}
-	return CheckZones(c, s, g)
+	return c.CheckZones(s, g)
 }
 
 // isTargetLeaving reports whether a pending operation removes the replica on the node To. Nothing can stop that anymore.
@@ -173,11 +173,11 @@ func (c MoveReplica) isTargetLeaving(s *State) bool {
 }
 
 func (c MoveReplica) applyTo(d *draft) any {
-	if err := CheckMoveReplica(c, &d.State); err != nil {
+	if err := c.Check(&d.State); err != nil {
 		return err
 	}
 	g, _ := d.Group(c.Group)
-	before, pin := PlacementOf(&d.State, g.ID), ReplicaPin{Node: c.To, From: c.From, Pending: !hasVoter(g, c.To)}
+	before, pin := d.Placement(g.ID), ReplicaPin{Node: c.To, From: c.From, Pending: !hasVoter(g, c.To)}
 	if pending, _ := before.Pending(); slices.Contains(before.Pins, pin) && pending.From != c.To {
 		return nil
 	}
@@ -207,7 +207,7 @@ func (c UnpinReplicas) applyTo(d *draft) any {
 	if !exists {
 		return Invalidf("there is no group %d; the groups are %s", c.Group, GroupsText(d.Groups))
 	}
-	before := PlacementOf(&d.State, g.ID)
+	before := d.Placement(g.ID)
 	if before.withoutPins(g, func(ReplicaPin) bool { return true }).store(d, before) {
 		d.addEvent("unpin", SubjectGroup(g.ID), "an operator wants its replicas pinned no more")
 	}

@@ -86,15 +86,15 @@ func (c MoveShards) describe() (subject, reason string) {
 	}
 }
 
-// CheckMoveShards returns the error with which the order would be refused now, or nil.
-func CheckMoveShards(c MoveShards, s *State) error {
+// Check returns the error with which the order would be refused now, or nil.
+func (c MoveShards) Check(s *State) error {
 	if len(c.Shards) == 0 {
 		return Invalidf("the order names no shard")
 	}
 	if len(s.Configs) == 0 {
 		return Stalef("the cluster has no groups yet: they are created when enough nodes are up")
 	}
-	missing := MissingShards(s)
+	missing := s.MissingShards()
 	for i, r := range c.Shards {
 		switch {
 		case uint64(r.Shard) >= uint64(len(s.Shards)):
@@ -118,7 +118,7 @@ func (r Reassigned) checkMovable(s *State, missing map[shardmap.ShardID]bool) er
 	case r.To == raft.ConfigGroup:
 		return Invalidf("group %d is the config group, which takes no shards", r.To)
 	case !ok:
-		return Invalidf("there is no group %d; the groups are %s", r.To, GroupsText(DataGroups(s)))
+		return Invalidf("there is no group %d; the groups are %s", r.To, GroupsText(s.DataGroups()))
 	case g.Leaving:
 		return Stalef("group %d is being removed; the other groups are %s", r.To, s.otherTargetsText(r.To))
 	case !g.Born:
@@ -137,7 +137,7 @@ func (r Reassigned) checkMovable(s *State, missing map[shardmap.ShardID]bool) er
 
 // assignment returns the owners and the pinned shards after the order.
 func (c MoveShards) assignment(s *State) (owners []raft.GroupID, pinned []shardmap.ShardID) {
-	owners, isPinned := slices.Clone(Owners(s)), make([]bool, len(s.Shards))
+	owners, isPinned := slices.Clone(s.Owners()), make([]bool, len(s.Shards))
 	for _, shard := range s.Config().Pinned {
 		isPinned[shard] = true
 	}
@@ -156,7 +156,7 @@ func (c MoveShards) assignment(s *State) (owners []raft.GroupID, pinned []shardm
 }
 
 func (c MoveShards) applyTo(d *draft) any {
-	if err := CheckMoveShards(c, &d.State); err != nil {
+	if err := c.Check(&d.State); err != nil {
 		return err
 	}
 	before := d.Config()
@@ -202,7 +202,7 @@ func withdrawOutflows(s *State, owners []raft.GroupID, pinned []shardmap.ShardID
 		return
 	}
 	taken, moving := make(map[raft.GroupID]int), s.MovingShards()
-	for shard, owner := range Owners(s) {
+	for shard, owner := range s.Owners() {
 		if g, exists := s.Group(owner); owners[shard] != owner && exists && !g.Leaving {
 			taken[owner]++
 		}

@@ -67,7 +67,7 @@ func NodesForZoneRule(s *State) []Node {
 	for _, n := range s.Nodes {
 		switch {
 		case n.State == shardmap.NodeRemoved:
-		case n.State != shardmap.NodeDown || s.maintenances.Has(n.ID):
+		case n.State != shardmap.NodeDown || s.Maintenances.Has(n.ID):
 			others++
 		case HoldsData(s, n.ID):
 			down++
@@ -75,19 +75,19 @@ func NodesForZoneRule(s *State) []Node {
 	}
 	tooManyDown := down > max(1, (down+others)/3)
 	nodes := Without(s.Nodes, func(n Node) bool {
-		isReplaced := n.State == shardmap.NodeDown && !s.maintenances.Has(n.ID) && !tooManyDown && hasNoTimeLeft(s, n)
+		isReplaced := n.State == shardmap.NodeDown && !s.Maintenances.Has(n.ID) && !tooManyDown && hasNoTimeLeft(s, n)
 		return n.State == shardmap.NodeRemoved || n.Drain || isReplaced
 	})
 	reliable := Without(nodes, func(n Node) bool {
-		_, onProbation := ProbationOf(s, n.ID)
+		_, onProbation := s.Probation(n.ID)
 		return onProbation
 	})
 	if tooManyDown || uint64(len(reliable)) < s.Policy.Replicas {
 		return nodes
 	}
 	return Without(nodes, func(n Node) bool {
-		r, onProbation := ProbationOf(s, n.ID)
-		return onProbation && !s.maintenances.Has(n.ID) && LastFailureAt(r)-r.Since >= ReplaceAfter(s.Policy).Milliseconds()
+		r, onProbation := s.Probation(n.ID)
+		return onProbation && !s.Maintenances.Has(n.ID) && r.LastFailureAt()-r.Since >= ReplaceAfter(s.Policy).Milliseconds()
 	})
 }
 
@@ -98,9 +98,9 @@ func hasNoTimeLeft(s *State, n Node) bool {
 		silenceUntilDownMs = 5_000
 		soonMs             = 60_000
 	)
-	r, onProbation := ProbationOf(s, n.ID)
+	r, onProbation := s.Probation(n.ID)
 	silentSince := n.Since - silenceUntilDownMs
-	if !onProbation || silentSince-LastFailureAt(r) >= soonMs {
+	if !onProbation || silentSince-r.LastFailureAt() >= soonMs {
 		return ReplaceAfter(s.Policy) <= 0
 	}
 	failingFor := time.Duration(max(0, silentSince-r.Since)) * time.Millisecond
@@ -108,9 +108,9 @@ func hasNoTimeLeft(s *State, n Node) bool {
 }
 
 // CheckZones refuses a move that the planner would have to undo for the sake of the zones.
-func CheckZones(c MoveReplica, s *State, g Group) error {
+func (c MoveReplica) CheckZones(s *State, g Group) error {
 	zoneOf := func(id raft.NodeID) string {
-		n, _ := NodeOf(s, id)
+		n, _ := s.Node(id)
 		return n.Zone
 	}
 	others := make(map[string]int)

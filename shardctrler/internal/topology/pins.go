@@ -35,7 +35,7 @@ func (p earlierPins) store(d *draft) {
 // isPinnedInPlace reports whether a shard is pinned to the group that serves it, or was until an unfinished order.
 func isPinnedInPlace(s *State, shard shardmap.ShardID) bool {
 	config := s.Config()
-	if _, isPinned := slices.BinarySearch(config.Pinned, shard); isPinned && OwnerOf(&config, shard) == s.Shards[shard].Group {
+	if _, isPinned := slices.BinarySearch(config.Pinned, shard); isPinned && config.Owner(shard) == s.Shards[shard].Group {
 		return true
 	}
 	return s.earlierPins.has(s, shard)
@@ -81,7 +81,7 @@ func earlierPinsOfMoves(s *State) (pins earlierPins) {
 	config := s.Config()
 	for _, m := range s.Moves {
 		_, isPinned := slices.BinarySearch(config.Pinned, m.Shard)
-		if m.State == MoveOrdered && m.Pinned && isPinned && OwnerOf(&config, m.Shard) == m.To {
+		if m.State == MoveOrdered && m.Pinned && isPinned && config.Owner(m.Shard) == m.To {
 			pins = append(pins, Reassigned{Shard: m.Shard, To: m.From})
 		}
 	}

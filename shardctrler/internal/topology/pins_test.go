@@ -26,7 +26,7 @@ func newPinStory(t *testing.T) *pinStory {
 	r := topologytest.AfterBringUp(t, planner.Plan)
 	r.State.Level = protocol.Level7
 	home := r.State.Shards[0].Group
-	others := topology.Without(topology.ServingGroups(r.State), func(id raft.GroupID) bool { return id == home })
+	others := topology.Without(r.State.ServingGroups(), func(id raft.GroupID) bool { return id == home })
 	return &pinStory{Cluster: r, t: t, groups: map[string]raft.GroupID{"a": home, "b": others[0], "c": others[1]}}
 }
 
@@ -41,7 +41,7 @@ func (s *pinStory) play(steps string) {
 				s.t.Errorf("the replay of %q: %s (error %v)", step, difference, err)
 			}
 		}
-		if m, isMoving := topology.MoveOf(s.State, 0); isMoving {
+		if m, isMoving := s.State.MoveOfShard(0); isMoving {
 			s.move = m.ID
 		}
 		s.State = restoredState(s.Cluster, s.t)
@@ -60,7 +60,7 @@ func (s *pinStory) step(verb string, group raft.GroupID) {
 		s.MustApply(s.t, raise)
 	case "begin":
 		now := s.State.Shards[0]
-		s.Apply(topology.Commit{Operations: []topology.Operation{{Body: topology.StartMove{From: now.Group, To: topology.Owners(s.State)[0], Generation: now.Generation}}}})
+		s.Apply(topology.Commit{Operations: []topology.Operation{{Body: topology.StartMove{From: now.Group, To: s.State.Owners()[0], Generation: now.Generation}}}})
 		s.State.Moves[len(s.State.Moves)-1].Begun = true
 	default:
 		s.MustApply(s.t, map[string]topology.Command{
@@ -82,7 +82,7 @@ func (s *pinStory) step(verb string, group raft.GroupID) {
 func (s *pinStory) want(outcome string) {
 	s.t.Helper()
 	group, wantPinned := strings.CutPrefix(outcome, "pinned ")
-	owner, isPinned := topology.Owners(s.State)[0], slices.Contains(s.State.Config().Pinned, shardmap.ShardID(0))
+	owner, isPinned := s.State.Owners()[0], slices.Contains(s.State.Config().Pinned, shardmap.ShardID(0))
 	if owner != s.groups[group] || isPinned != wantPinned {
 		s.t.Errorf("the shard belongs to group %d (pinned: %t), want %s of %v", owner, isPinned, outcome, s.groups)
 	}

@@ -48,10 +48,10 @@ type FailureRecord struct {
 }
 
 // OnProbation reports whether the record's node is on probation.
-func OnProbation(r FailureRecord) bool { return r.Count > 0 }
+func (r FailureRecord) OnProbation() bool { return r.Count > 0 }
 
 // LastFailureAt returns the time of the latest failure.
-func LastFailureAt(r FailureRecord) int64 {
+func (r FailureRecord) LastFailureAt() int64 {
 	if len(r.Times) == 0 {
 		return 0
 	}
@@ -59,7 +59,7 @@ func LastFailureAt(r FailureRecord) int64 {
 }
 
 // ProbationEnd returns when the probation ends if the node does not fail again.
-func ProbationEnd(r FailureRecord) int64 { return LastFailureAt(r) + ProbationTime.Milliseconds() }
+func (r FailureRecord) ProbationEnd() int64 { return r.LastFailureAt() + ProbationTime.Milliseconds() }
 
 // countRecent counts the failures within ProbationTime before now.
 func (r FailureRecord) countRecent(now int64) (n int) {
@@ -72,18 +72,18 @@ func (r FailureRecord) countRecent(now int64) (n int) {
 }
 
 // ProbationText says why a node is on probation, and until when. It is stored in events, so it must not change.
-func ProbationText(r FailureRecord) string {
+func (r FailureRecord) ProbationText() string {
 	if r.Count == 1 {
-		return fmt.Sprintf("on probation until %s: it reported %s at %s", TimeText(ProbationEnd(r)/1000*1000), r.Cause, TimeText(r.Since/1000*1000))
+		return fmt.Sprintf("on probation until %s: it reported %s at %s", TimeText(r.ProbationEnd()/1000*1000), r.Cause, TimeText(r.Since/1000*1000))
 	}
 	return fmt.Sprintf("on probation until %s: it has failed %d times since %s, most recently with %s",
-		TimeText(ProbationEnd(r)/1000*1000), r.Count, TimeText(r.Since/1000*1000), r.Cause)
+		TimeText(r.ProbationEnd()/1000*1000), r.Count, TimeText(r.Since/1000*1000), r.Cause)
 }
 
-// ProbationOf returns the record of a node, and whether the node is on probation.
-func ProbationOf(s *State, id raft.NodeID) (FailureRecord, bool) {
+// Probation returns the record of a node, and whether the node is on probation.
+func (s *State) Probation(id raft.NodeID) (FailureRecord, bool) {
 	r, _ := Find(s.Failures, id)
-	return r, OnProbation(r)
+	return r, r.OnProbation()
 }
 
 // ReportFailures records failures of a node, the oldest first. It skips those that are recorded already. Its result
@@ -109,7 +109,7 @@ func (EndProbation) tag() byte   { return tagEndProbation }
 
 // NewFailures returns those of a node's failures that are recent and not recorded yet.
 func (s *State) NewFailures(id raft.NodeID, reported []Failure) (unrecorded []Failure) {
-	if n, known := NodeOf(s, id); !known || n.State == shardmap.NodeRemoved {
+	if n, known := s.Node(id); !known || n.State == shardmap.NodeRemoved {
 		return nil
 	}
 	r, _ := Find(s.Failures, id)
@@ -125,7 +125,7 @@ func (s *State) NewFailures(id raft.NodeID, reported []Failure) (unrecorded []Fa
 // ExpiredProbations returns the commands that end the probations whose time is up.
 func (s *State) ExpiredProbations(now time.Time) (commands []Command) {
 	for _, r := range s.Failures {
-		if OnProbation(r) && now.UnixMilli() >= ProbationEnd(r) {
+		if r.OnProbation() && now.UnixMilli() >= r.ProbationEnd() {
 			commands = append(commands, EndProbation{Node: r.Node, Number: r.Number})
 		}
 	}
@@ -134,9 +134,9 @@ func (s *State) ExpiredProbations(now time.Time) (commands []Command) {
 
 func (d *draft) reportFailures(c ReportFailures) {
 	for _, f := range d.NewFailures(c.Node, c.Failures) {
-		if d.maintenances.Has(c.Node) {
+		if d.Maintenances.Has(c.Node) {
 			// Record only the number, so that the failure does not count after the maintenance either.
-			r, _ := ProbationOf(&d.State, c.Node)
+			r, _ := d.Probation(c.Node)
 			r.Node, r.Number = c.Node, f.Number
 			put(d, &d.Failures, r)
 			continue
@@ -147,16 +147,16 @@ func (d *draft) reportFailures(c ReportFailures) {
 }
 
 func (d *draft) reportAbsence(c ReportAbsence) {
-	if n, known := NodeOf(&d.State, c.Node); known && n.State != shardmap.NodeRemoved && !d.maintenances.Has(n.ID) {
-		r, _ := ProbationOf(&d.State, c.Node)
+	if n, known := d.Node(c.Node); known && n.State != shardmap.NodeRemoved && !d.Maintenances.Has(n.ID) {
+		r, _ := d.Probation(c.Node)
 		d.addFailure(c.Node, Failure{Number: r.Number, Cause: "a loss of contact"})
 		d.reviewProbation(c.Node, false /* severe */)
 	}
 }
 
 func (d *draft) addFailure(id raft.NodeID, f Failure) {
-	r, onProbation := ProbationOf(&d.State, id)
-	failedAt := max(LastFailureAt(r), d.Time-max(0, f.Age.Milliseconds()))
+	r, onProbation := d.Probation(id)
+	failedAt := max(r.LastFailureAt(), d.Time-max(0, f.Age.Milliseconds()))
 	r.Node, r.Number, r.Cause = id, f.Number, Clip(f.Cause)
 	r.Times = append(slices.Clone(r.Times), failedAt)
 	r.Times = r.Times[max(0, len(r.Times)-probationFailures):]
@@ -178,7 +178,7 @@ func (d *draft) reviewProbation(id raft.NodeID, severe bool) {
 		}
 		return
 	}
-	r, onProbation := ProbationOf(&d.State, id)
+	r, onProbation := d.Probation(id)
 	recentCount := r.countRecent(d.Time)
 	isTolerable := recentCount < probationFailures && !severe
 	if onProbation || recentCount == 0 || isTolerable {
@@ -187,7 +187,7 @@ func (d *draft) reviewProbation(id raft.NodeID, severe bool) {
 	r.Count, r.Since = uint64(recentCount), r.Times[len(r.Times)-recentCount]
 	put(d, &d.Failures, r)
 	d.mapChanged()
-	d.addEvent("probation", SubjectNode(id), ProbationText(r))
+	d.addEvent("probation", SubjectNode(id), r.ProbationText())
 }
 
 // mostNodesFail reports whether more than half of the nodes are on probation, or would be with one more failure. The
@@ -196,7 +196,7 @@ func (d *draft) reviewProbation(id raft.NodeID, severe bool) {
 func (s *State) mostNodesFail() bool {
 	failing, others := 0, 0
 	for _, n := range s.Nodes {
-		switch r, onProbation := ProbationOf(s, n.ID); {
+		switch r, onProbation := s.Probation(n.ID); {
 		case onProbation || r.countRecent(s.Time) >= probationFailures-1:
 			failing++
 		case s.IsUp(n.ID), n.State == shardmap.NodeDown && HoldsData(s, n.ID):
@@ -207,7 +207,7 @@ func (s *State) mostNodesFail() bool {
 }
 
 func (d *draft) endProbation(c EndProbation) {
-	if r, _ := ProbationOf(&d.State, c.Node); r.Number == c.Number {
+	if r, _ := d.Probation(c.Node); r.Number == c.Number {
 		d.liftProbation(c.Node, fmt.Sprintf("it has reported no failure for %v", ProbationTime))
 	}
 }
@@ -215,7 +215,7 @@ func (d *draft) endProbation(c EndProbation) {
 // liftProbation ends the probation of a node, if it is on probation. Its recent failures still count toward another
 // probation.
 func (d *draft) liftProbation(id raft.NodeID, reason string) {
-	if r, onProbation := ProbationOf(&d.State, id); onProbation {
+	if r, onProbation := d.Probation(id); onProbation {
 		r.Count, r.Since = 0, 0
 		put(d, &d.Failures, r)
 		d.mapChanged()
@@ -240,17 +240,17 @@ func (d *draft) setFailuresBack() {
 const ShortUptime = time.Minute
 
 // IsTrusted reports whether a node is not on probation.
-func IsTrusted(s *State, id raft.NodeID) bool {
-	_, onProbation := ProbationOf(s, id)
+func (s *State) IsTrusted(id raft.NodeID) bool {
+	_, onProbation := s.Probation(id)
 	return !onProbation
 }
 
 // AllowedSilence returns how long a node that is down may be silent before its replicas are replaced. If a node on
 // probation goes down within ShortUptime, the time since its first failure counts toward replace-after.
 func AllowedSilence(s *State, n Node) time.Duration {
-	record, onProbation := ProbationOf(s, n.ID)
+	record, onProbation := s.Probation(n.ID)
 	silentSince := n.Since - DownAfter.Milliseconds()
-	if !onProbation || silentSince-LastFailureAt(record) >= ShortUptime.Milliseconds() {
+	if !onProbation || silentSince-record.LastFailureAt() >= ShortUptime.Milliseconds() {
 		return ReplaceAfter(s.Policy)
 	}
 	failingFor := time.Duration(max(0, silentSince-record.Since)) * time.Millisecond

@@ -33,11 +33,11 @@ func (b Budget) With(micros int64) float64 { return float64(b.Used+micros) / flo
 // Room returns the processor time that is left up to a utilization. It may be negative.
 func (b Budget) Room(utilization float64) int64 { return int64(utilization*float64(b.Limit)) - b.Used }
 
-// ProcessorsOf returns the budget of a node.
-func ProcessorsOf(n ObservedNode) Budget {
+// Processors returns the budget of a node.
+func (n ObservedNode) Processors() Budget {
 	b := Budget{Limit: int64(min(n.coresForLoad(), coresMax) * Core)}
 	if n.Alive {
-		b.Used = int64(min(n.busyMillicores, 1000*coresMax)) * (Core / 1000)
+		b.Used = int64(min(n.BusyMillicores, 1000*coresMax)) * (Core / 1000)
 	}
 	return b
 }
@@ -50,9 +50,9 @@ type ReplicaWork struct {
 	AtFollower int64
 }
 
-// WorkOf returns the work that a shard's load causes.
-func WorkOf(l ShardLoad) ReplicaWork {
-	atLeader := min(CostOf(l)-l.followerCost, coresMax*Core)
+// Work returns the work that a shard's load causes.
+func (l ShardLoad) Work() ReplicaWork {
+	atLeader := min(l.Cost()-l.followerCost, coresMax*Core)
 	writtenBytes := l.Bytes / max(1, l.Reads+l.Writes) * l.Writes
 	return ReplicaWork{int64(atLeader), int64(min(atLeader, cost.Micros(l.Writes, writtenBytes, 0)))}
 }

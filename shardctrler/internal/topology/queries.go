@@ -16,8 +16,8 @@ func (s *State) FeatureLevel() uint32 { return max(protocol.Lowest, s.Level) }
 // Has reports whether the cluster's feature level is at least the given one.
 func (s *State) Has(level uint32) bool { return s.FeatureLevel() >= level }
 
-// NodeOf finds a node by ID.
-func NodeOf(s *State, id raft.NodeID) (Node, bool) {
+// Node finds a node by ID.
+func (s *State) Node(id raft.NodeID) (Node, bool) {
 	return Find(s.Nodes, id)
 }
 
@@ -41,7 +41,7 @@ func (s *State) byName(name string) (Node, bool) {
 
 // IsUp reports whether a node is up or being drained.
 func (s *State) IsUp(id raft.NodeID) bool {
-	n, ok := NodeOf(s, id)
+	n, ok := s.Node(id)
 	return ok && (n.State == shardmap.NodeUp || n.State == shardmap.NodeDraining)
 }
 
@@ -50,15 +50,15 @@ func (s *State) Group(id raft.GroupID) (Group, bool) {
 	return Find(s.Groups, id)
 }
 
-// PlacementOf returns what operators have decided about the replicas of a group.
-func PlacementOf(s *State, id raft.GroupID) Placement {
+// Placement returns what operators have decided about the replicas of a group.
+func (s *State) Placement(id raft.GroupID) Placement {
 	p, _ := Find(s.Placements, id)
 	p.Group = id
 	return p
 }
 
 // DataGroups returns all groups except the config group.
-func DataGroups(s *State) []Group {
+func (s *State) DataGroups() []Group {
 	if len(s.Groups) > 0 && s.Groups[0].ID == raft.ConfigGroup {
 		return s.Groups[1:]
 	}
@@ -66,9 +66,9 @@ func DataGroups(s *State) []Group {
 }
 
 // ServingGroups returns the groups that should have shards, sorted by ID.
-func ServingGroups(s *State) []raft.GroupID {
+func (s *State) ServingGroups() []raft.GroupID {
 	var groups []raft.GroupID
-	for _, g := range DataGroups(s) {
+	for _, g := range s.DataGroups() {
 		if !g.Leaving {
 			groups = append(groups, g.ID)
 		}
@@ -129,7 +129,7 @@ func (s *State) Query(num shardmap.ConfigNum) (Config, error) {
 // Owners returns the group that each shard is assigned to. If the config group was recovered from before its first
 // config, there is no config, or at feature level 1 a config without owners. Each shard is then assigned to the
 // group that serves it.
-func Owners(s *State) []raft.GroupID {
+func (s *State) Owners() []raft.GroupID {
 	if owners := s.Config().Owners; len(owners) > 0 {
 		return owners
 	}
@@ -152,7 +152,7 @@ func (s *State) ShardsOf(group raft.GroupID) []shardmap.ShardID {
 }
 
 // ShardCounts returns how many shards each group serves.
-func ShardCounts(s *State) map[raft.GroupID]int {
+func (s *State) ShardCounts() map[raft.GroupID]int {
 	counts := make(map[raft.GroupID]int, len(s.Groups))
 	for _, a := range s.Shards {
 		counts[a.Group]++
@@ -176,8 +176,8 @@ func (s *State) MovingShards() map[shardmap.ShardID]Move {
 	return moving
 }
 
-// MoveOf finds the active move of a shard.
-func MoveOf(s *State, shard shardmap.ShardID) (Move, bool) {
+// MoveOfShard finds the active move of a shard.
+func (s *State) MoveOfShard(shard shardmap.ShardID) (Move, bool) {
 	for i := range s.Moves {
 		if m := &s.Moves[i]; m.Shard == shard && m.Active() {
 			return *m, true
@@ -203,7 +203,7 @@ func (s *State) MovesToPlan() (n int) {
 	if len(s.Configs) == 0 {
 		return 0
 	}
-	moving, owners := s.MovingShards(), Owners(s)
+	moving, owners := s.MovingShards(), s.Owners()
 	for i, assignment := range s.Shards {
 		if _, ok := moving[shardmap.ShardID(i)]; !ok && assignment.Group != owners[i] {
 			n++
@@ -225,7 +225,7 @@ func (s *State) Unsettled(id raft.GroupID) bool {
 }
 
 // MissingShards returns the shards that no group has, as far as is known.
-func MissingShards(s *State) map[shardmap.ShardID]bool {
+func (s *State) MissingShards() map[shardmap.ShardID]bool {
 	missing := make(map[shardmap.ShardID]bool)
 	for _, doubt := range s.Doubts {
 		for _, shard := range doubt.Missing {
@@ -276,14 +276,14 @@ func (s *State) Map() *shardmap.Map {
 	m.CopyMinRate = s.Policy.CopyMinRate
 	// A group that has yet to report may still have the shards.
 	if _, hasUnreported := s.Unreported(0); !hasUnreported {
-		m.LostShards = slices.Sorted(maps.Keys(MissingShards(s)))
+		m.LostShards = slices.Sorted(maps.Keys(s.MissingShards()))
 	}
 	for _, g := range s.Groups {
 		m.Groups = append(m.Groups, shardmap.Group{ID: g.ID, Members: g.Members, Preferred: FirstToAsk(s, g), Epoch: g.Epoch})
 	}
 	for _, n := range s.Nodes {
 		if n.State != shardmap.NodeRemoved {
-			_, onProbation := ProbationOf(s, n.ID)
+			_, onProbation := s.Probation(n.ID)
 			m.Nodes = append(m.Nodes, shardmap.Node{ID: n.ID, Name: n.Name, Zone: n.Zone, State: n.State,
 				Addr: n.Addr, GossipAddr: n.GossipAddr, RespAddr: n.RespAddr, HTTPAddr: n.HTTPAddr, OnProbation: onProbation})
 		}

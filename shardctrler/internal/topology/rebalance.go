@@ -56,7 +56,7 @@ func (d *draft) commitRebalance(o Operation, b Rebalance) error {
 		d.putGroup(g)
 		d.addOperationEvent(o, "remove-group", SubjectGroup(id), "its shards go to others")
 	}
-	before := Owners(&d.State)
+	before := d.Owners()
 	d.addConfig(o.Reason, owners, d.Config().Pinned)
 	d.Configs[len(d.Configs)-1].Balancing = d.Has(protocol.Level6)
 	d.addOperationEvent(o, b.Kind(), "cluster", fmt.Sprintf("config %d: %s", d.Config().Num, o.Reason))
@@ -83,7 +83,7 @@ func overruleMoves(d *draft, before []raft.GroupID) {
 	if !d.Has(protocol.Level8) {
 		return
 	}
-	owners := Owners(&d.State)
+	owners := d.Owners()
 	for _, m := range d.Moves {
 		if m.Active() && owners[m.Shard] != before[m.Shard] {
 			Reassigned{Shard: m.Shard, To: owners[m.Shard]}.overrule(d, m)
@@ -116,7 +116,7 @@ func (s *State) checkRebalance(b Rebalance) ([]raft.GroupID, error) {
 	case len(s.Groups)+len(b.Add) > GroupsMax:
 		return nil, Invalidf("%d more groups are too many", len(b.Add))
 	}
-	serving := ServingGroups(s)
+	serving := s.ServingGroups()
 	for _, id := range b.Remove {
 		i, serves := slices.BinarySearch(serving, id)
 		if !serves {
@@ -143,7 +143,7 @@ func (s *State) checkRebalance(b Rebalance) ([]raft.GroupID, error) {
 // ownersAfter returns the owners of the current config with the given shards reassigned. Their new groups must
 // be among the serving groups, whose list must be sorted.
 func (s *State) ownersAfter(shards []Reassigned, serving []raft.GroupID) ([]raft.GroupID, error) {
-	owners, pinned := slices.Clone(s.ownersForNewConfig()), FixedShards(&s.Holds, s.Config().Pinned)
+	owners, pinned := slices.Clone(s.ownersForNewConfig()), s.Holds.FixedShards(s.Config().Pinned)
 	for _, r := range shards {
 		if _, serves := slices.BinarySearch(serving, r.To); uint64(r.Shard) >= uint64(len(owners)) || !serves {
 			return nil, Stalef("shard %d cannot go to group %d", r.Shard, r.To)

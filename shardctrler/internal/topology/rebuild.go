@@ -32,7 +32,7 @@ func Rebuild(w RecordWriter, m *shardmap.Map, index raft.Index, now int64) error
 	d.rebuildGroups(m.Groups)
 	d.rebuildUsers(m.Access)
 	d.Policy = Policy{
-		Replicas: uint64(m.GroupReplicas), Groups: uint64(len(DataGroups(&d.State))), Paused: true,
+		Replicas: uint64(m.GroupReplicas), Groups: uint64(len(d.DataGroups())), Paused: true,
 		CopyRate: m.CopyRate, CopyMinRate: m.CopyMinRate, RightsTimeout: uint64(m.RightsTimeout.Milliseconds()), MasterName: m.MasterName,
 		VerifyEvery: cmp.Or(m.VerifyEvery.Milliseconds(), -1), ClusterName: m.ClusterName, Hash: m.Hash, KeyspaceEvents: m.KeyspaceEvents,
 	}
@@ -40,7 +40,7 @@ func Rebuild(w RecordWriter, m *shardmap.Map, index raft.Index, now int64) error
 	d.LastOperation = OperationID(now * operationsPerMs)
 	d.Lost = Lost{Nodes: Span{Through: uint64(d.LastNode)}, Moves: Span{Through: uint64(d.LastOperation)}}
 	const reason = "the config group was unreadable, and was rebuilt from a shard map"
-	put(d, &d.Configs, Config{Num: m.Config, Created: now, Reason: reason, Owners: Owners(&d.State)})
+	put(d, &d.Configs, Config{Num: m.Config, Created: now, Reason: reason, Owners: d.Owners()})
 	d.addEvent("rebuild-config", "cluster", reason)
 	for _, kind := range []recordKind{recordSettings, recordLost, recordAccess, recordCertificates, recordHolds} {
 		d.touched[recordKey{kind: kind}] = true
@@ -65,7 +65,7 @@ func (d *draft) rebuildNodes(nodes []shardmap.Node) {
 }
 
 func (d *draft) rebuildGroups(groups []shardmap.Group) {
-	shards := ShardCounts(&d.State)
+	shards := d.ShardCounts()
 	for _, mapGroup := range groups {
 		g := Group{ID: mapGroup.ID, Members: slices.Clone(mapGroup.Members), Epoch: mapGroup.Epoch, Preferred: mapGroup.Preferred}
 		g.Born = g.ID == raft.ConfigGroup || shards[g.ID] > 0

@@ -174,10 +174,10 @@ func (c *codec) record(s *State, k recordKey) bool {
 		return codeElement(c, &s.Users, k, func(u *User) { c.fields(&u.ID, &u.Name, &u.Rules, &u.Revision) })
 	case recordAccess:
 		c.fields(&s.Access.Revision, &s.Access.Enforced)
-		if missing := &s.Access.missing; *missing != (MissingRights{}) || c.hasMore() {
+		if missing := &s.Access.Missing; *missing != (MissingRights{}) || c.hasMore() {
 			c.fields(&missing.Users, &missing.Enforcement)
 		}
-		return s.Access.Revision != 0 || s.Access.missing != MissingRights{}
+		return s.Access.Revision != 0 || s.Access.Missing != MissingRights{}
 	case recordCertificates:
 		codeList(c, &s.certificates.Nodes, c.nodeCertificate)
 		c.fields(&s.certificates.FormerUsers)
@@ -193,7 +193,7 @@ func (c *codec) record(s *State, k recordKey) bool {
 	case recordFailures:
 		return codeElement(c, &s.Failures, k, c.failures)
 	case recordSpeed:
-		return codeElement(c, &s.speeds, k, c.speed)
+		return codeElement(c, &s.Speeds, k, c.speed)
 	case recordChecks:
 		c.checks(&s.Checks)
 		return s.Checks.Since != 0
@@ -209,7 +209,7 @@ func (c *codec) record(s *State, k recordKey) bool {
 		codeList(c, (*[]Reassigned)(&s.earlierPins), c.reassigned)
 		return len(s.earlierPins) > 0
 	case recordMaintenance:
-		return codeElement(c, (*[]Maintenance)(&s.maintenances), k, c.maintenance)
+		return codeElement(c, (*[]Maintenance)(&s.Maintenances), k, c.maintenance)
 	case recordZoneArrival:
 		c.fields(&s.zonesArriveUntil)
 		return s.zonesArriveUntil != 0

@@ -112,7 +112,7 @@ func (d *draft) adoptGroup(c AdoptGroup) error {
 // they register again.
 func (d *draft) addUnknownNodes(members []shardmap.Member) {
 	for _, m := range members {
-		if _, known := NodeOf(&d.State, m.Node); !known && d.Lost.Nodes.contains(uint64(m.Node)) {
+		if _, known := d.Node(m.Node); !known && d.Lost.Nodes.contains(uint64(m.Node)) {
 			d.putNode(Node{ID: m.Node, Registration: Registration{Name: fmt.Sprintf("node-%d-of-before", m.Node)}, State: shardmap.NodeDown, Since: d.Time})
 		}
 	}
@@ -130,7 +130,7 @@ func (d *draft) recoverGroup(c RecoverGroup) error {
 	case c.Group == raft.ConfigGroup:
 		return Invalidf("group %d is the config group, and it has a majority: it needs no recovery", c.Group)
 	case !ok:
-		return Invalidf("there is no group %d; the groups are %s", c.Group, GroupsText(DataGroups(&d.State)))
+		return Invalidf("there is no group %d; the groups are %s", c.Group, GroupsText(d.DataGroups()))
 	case !g.Born:
 		return Stalef("group %d has no data yet: remove it with `flotilla group remove %d`", c.Group, c.Group)
 	case !d.IsUp(c.Node):

@@ -71,7 +71,7 @@ func (s *State) checkShardExists(shard shardmap.ShardID) error {
 // remade, and returns an error if any other must not be remade.
 func (s *State) remakeTargets(shards []shardmap.ShardID) (map[raft.GroupID][]shardmap.ShardID, error) {
 	targets := make(map[raft.GroupID][]shardmap.ShardID)
-	owners := Owners(s)
+	owners := s.Owners()
 	for _, shard := range slices.Compact(slices.Sorted(slices.Values(shards))) {
 		if err := s.checkShardExists(shard); err != nil {
 			return nil, err

@@ -31,7 +31,7 @@ func encodeScene(s *State, o Observed) []byte {
 	trimmed, config := *s, s.Config()
 	trimmed.Configs = s.Configs[max(0, len(s.Configs)-1):]
 	trimmed.Moves = slices.DeleteFunc(slices.Clone(s.Moves), func(m Move) bool {
-		mayBeCancelled := s.Has(protocol.Level7) && m.isInterrupted(s) && OwnerOf(&config, m.Shard) == m.To
+		mayBeCancelled := s.Has(protocol.Level7) && m.isInterrupted(s) && config.Owner(m.Shard) == m.To
 		return !m.Active() && !mayBeCancelled
 	})
 	c.scene(&trimmed, &o)
@@ -81,14 +81,14 @@ func (c *codec) scene(s *State, o *Observed) {
 		}
 		if s.Has(protocol.Level7) {
 			c.speeds(s, o)
-			codeList(c, (*[]Maintenance)(&s.maintenances), c.maintenance)
+			codeList(c, (*[]Maintenance)(&s.Maintenances), c.maintenance)
 			codeList(c, (*[]Reassigned)(&s.earlierPins), c.reassigned)
 			c.fields(&s.zonesArriveUntil)
 			c.costs(o)
-			c.strains(&o.strains)
+			c.strains(&o.Strains)
 		}
 		if s.Has(protocol.Level8) {
-			c.settling(&o.strains)
+			c.settling(&o.Strains)
 		}
 		if hasMore(o.ZonesArriving) {
 			c.fields(&o.ZonesArriving)

@@ -199,8 +199,8 @@ func (s *State) CheckSettingLevel(name string) error {
 	return nil
 }
 
-// WithSetting returns the policy with a setting changed.
-func WithSetting(p Policy, c Set) (Policy, error) {
+// With returns the policy with a setting changed.
+func (p Policy) With(c Set) (Policy, error) {
 	switch c.Name {
 	case SettingReplicas:
 		// The range depends on the feature level; see checkReplicas.
@@ -264,7 +264,7 @@ func (d *draft) applySet(c Set) error {
 	if err := d.checkReplicas(c); err != nil {
 		return err
 	}
-	next, err := WithSetting(d.Policy, c)
+	next, err := d.Policy.With(c)
 	if err != nil {
 		return err
 	}

@@ -58,9 +58,6 @@ type SpeedRecord struct {
 	SlowDuring []LearnerID
 }
 
-// SpeedsOf returns the speed records of a state, sorted by node. The caller must not change them.
-func SpeedsOf(s *State) []SpeedRecord { return s.speeds }
-
 // LearnerID identifies the copy of a replica, however often that begins again.
 type LearnerID struct {
 	Group   raft.GroupID
@@ -89,9 +86,9 @@ func SpeedFigures(v SetSpeed) string {
 // RoundTime rounds a round trip for a text.
 func RoundTime(d time.Duration) time.Duration { return d.Round(100 * time.Microsecond) }
 
-// SpeedOf returns the verdict on a node's speed.
-func SpeedOf(s *State, id raft.NodeID) Speed {
-	r, _ := Find(s.speeds, id)
+// Speed returns the verdict on a node's speed.
+func (s *State) Speed(id raft.NodeID) Speed {
+	r, _ := Find(s.Speeds, id)
 	return r.Verdict.Speed
 }
 
@@ -108,8 +105,8 @@ func setSpeed(d *draft, v SetSpeed) {
 
 // recordVerdict stores a verdict with an event, unless the node has that speed already.
 func recordVerdict(d *draft, v SetSpeed, eventKind, reason string) {
-	r, _ := Find(d.speeds, v.Node)
-	if n, known := NodeOf(&d.State, v.Node); !d.Has(protocol.Level7) || !known || n.State == shardmap.NodeRemoved || v.Speed == r.Verdict.Speed {
+	r, _ := Find(d.Speeds, v.Node)
+	if n, known := d.Node(v.Node); !d.Has(protocol.Level7) || !known || n.State == shardmap.NodeRemoved || v.Speed == r.Verdict.Speed {
 		return
 	}
 	if v.Speed > r.Verdict.Speed {
@@ -125,7 +122,7 @@ func recordVerdict(d *draft, v SetSpeed, eventKind, reason string) {
 		r.SlowDuring = learnersBeside(&d.State, v.Node)
 	}
 	r.Verdict, r.Since = v, d.Time
-	put(d, &d.speeds, r)
+	put(d, &d.Speeds, r)
 	d.mapChanged()
 	d.addEvent(eventKind, SubjectNode(v.Node), reason)
 }
@@ -137,13 +134,13 @@ func overruleVerdict(d *draft, g Group, reason string) {
 	case Slow:
 		recordVerdict(d, SetSpeed{Node: g.Preferred}, "node-fast", reason)
 	case Distant:
-		r, _ := Find(d.speeds, g.Preferred)
+		r, _ := Find(d.Speeds, g.Preferred)
 		isOutdated := func(id raft.GroupID) bool {
 			earlier, _ := d.Group(id)
 			return id == g.ID || earlier.Preferred != g.Preferred
 		}
 		r.chosenFor = append(slices.DeleteFunc(slices.Clone(r.chosenFor), isOutdated), g.ID)
-		put(d, &d.speeds, r)
+		put(d, &d.Speeds, r)
 	}
 }
 
@@ -158,18 +155,18 @@ func (c *codec) speed(r *SpeedRecord) {
 
 // speeds writes or reads what a scene has about the speed of nodes.
 func (c *codec) speeds(s *State, o *Observed) {
-	codeList(c, &s.speeds, c.speed)
-	codeNumbers(c, &o.seemSlow)
+	codeList(c, &s.Speeds, c.speed)
+	codeNumbers(c, &o.SeemSlow)
 }
 
 // IsSlow reports whether the verdict on a node is Slow.
-func IsSlow(s *State, id raft.NodeID) bool { return SpeedOf(s, id) == Slow }
+func (s *State) IsSlow(id raft.NodeID) bool { return s.Speed(id) == Slow }
 
-// SpeedAsLeader is like SpeedOf, but ignores the distance of the leader-zone, because an operator wants leaders there.
+// SpeedAsLeader is like State.Speed, but ignores the distance of the leader-zone, because an operator wants leaders there.
 func SpeedAsLeader(s *State, id raft.NodeID) Speed {
-	speed := SpeedOf(s, id)
+	speed := s.Speed(id)
 	if speed == Distant && s.Policy.LeaderZone != "" {
-		if n, _ := NodeOf(s, id); n.Zone == s.Policy.LeaderZone {
+		if n, _ := s.Node(id); n.Zone == s.Policy.LeaderZone {
 			return Fast
 		}
 	}

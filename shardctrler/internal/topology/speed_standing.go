@@ -22,14 +22,3 @@ type Standing struct {
 	// Rivals has the fastest other voter of each group that allows a comparison.
 	Rivals []Reach
 }
-
-// SetSpeeds records in an observation how the nodes compare, and which of them seem slow.
-func SetSpeeds(o *Observed, standings map[raft.NodeID]*Standing, seemSlow []raft.NodeID) {
-	o.standings, o.seemSlow = standings, seemSlow
-}
-
-// StandingsOf returns how the nodes compare. No plan may use it, because decisions do not store it.
-func StandingsOf(o Observed) map[raft.NodeID]*Standing { return o.standings }
-
-// SeemSlow returns the nodes whose present round trips are slow.
-func SeemSlow(o Observed) []raft.NodeID { return o.seemSlow }

@@ -90,8 +90,8 @@ type State struct {
 	locations []uint64
 	// Receipts holds the receipts of the latest orders, sorted by number, without gaps.
 	Receipts []Receipt
-	// speeds has a record for each node that has ever been slow or distant and is not removed, sorted by node.
-	speeds []SpeedRecord
+	// Speeds has a record for each node that has ever been slow or distant and is not removed, sorted by node.
+	Speeds []SpeedRecord
 	// Failures has a record for each node that has ever reported a failure and is not removed, sorted by node.
 	Failures []FailureRecord
 	// Checks summarises the checks for damaged data.
@@ -102,8 +102,8 @@ type State struct {
 	Journals []Journal
 	// Holds says which copies are paused, cancelled or held.
 	Holds Holds
-	// maintenances has the nodes in maintenance. It is empty below feature level 7.
-	maintenances Maintenances
+	// Maintenances has the nodes in maintenance. It is empty below feature level 7.
+	Maintenances Maintenances
 
 	// The following fields are the highest IDs assigned so far.
 	LastNode      raft.NodeID
@@ -184,8 +184,8 @@ type Config struct {
 	Balancing bool
 }
 
-// OwnerOf returns the group that the config assigns a shard to, or 0 if it has no owners.
-func OwnerOf(c *Config, shard shardmap.ShardID) raft.GroupID {
+// Owner returns the group that the config assigns a shard to, or 0 if it has no owners.
+func (c *Config) Owner(shard shardmap.ShardID) raft.GroupID {
 	if len(c.Owners) == 0 {
 		return 0
 	}

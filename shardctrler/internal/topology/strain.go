@@ -79,12 +79,6 @@ type Strains struct {
 	ShedAt ClusterSize
 }
 
-// StrainsOf returns what TrackLoads has recorded in an observation.
-func StrainsOf(o Observed) Strains { return o.strains }
-
-// CopyShedAt makes an observation remember, like another one, at which size of the cluster a leader last left a hot node.
-func CopyShedAt(to *Observed, from Observed) { to.strains.ShedAt = from.strains.ShedAt }
-
 // ClusterSize counts the nodes and the groups.
 type ClusterSize struct{ nodes, groups uint64 }
 
@@ -125,10 +119,10 @@ func (s Strains) LongestRest() (longest time.Duration) {
 }
 
 // EndSettling makes an observation look as if no move had run for LoadSettleTime.
-func EndSettling(o *Observed) {
-	o.strains.groups = slices.Clone(o.strains.groups)
-	for i := range o.strains.groups {
-		o.strains.groups[i].Settling, o.strains.groups[i].hasMove = 0, false
+func (o *Observed) EndSettling() {
+	o.Strains.groups = slices.Clone(o.Strains.groups)
+	for i := range o.Strains.groups {
+		o.Strains.groups[i].Settling, o.Strains.groups[i].hasMove = 0, false
 	}
 }
 
@@ -145,15 +139,15 @@ func TrackLoads(s *State, o *Observed, earlier Observed, elapsed time.Duration) 
 			givingGroups[m.From], takingGroups[m.To] = true, true
 		}
 	}
-	o.strains = Strains{ShedAt: earlier.strains.ShedAt}
+	o.Strains = Strains{ShedAt: earlier.Strains.ShedAt}
 	if len(earlier.Nodes) == 0 {
-		o.strains.ShedAt = storedShedAt(s)
+		o.Strains.ShedAt = storedShedAt(s)
 	}
-	for _, g := range DataGroups(s) {
-		observed, _ := ObservedGroupOf(o, g.ID)
-		next := earlier.strains.Group(g.ID).afterReport(s, observed, elapsed)
-		if earlier.strains.Node(next.FormerLeader).Rest > 0 || earlier.strains.isShedding(g.ID, g.Preferred) {
-			o.strains.ShedAt = ClusterSizeOf(s)
+	for _, g := range s.DataGroups() {
+		observed, _ := o.Group(g.ID)
+		next := earlier.Strains.Group(g.ID).afterReport(s, observed, elapsed)
+		if earlier.Strains.Node(next.FormerLeader).Rest > 0 || earlier.Strains.isShedding(g.ID, g.Preferred) {
+			o.Strains.ShedAt = ClusterSizeOf(s)
 		}
 		if s.Has(protocol.Level8) {
 			next.settle(givingGroups[g.ID] || takingGroups[g.ID], elapsed)
@@ -163,18 +157,18 @@ func TrackLoads(s *State, o *Observed, earlier Observed, elapsed time.Duration) 
 			next.Over = min(next.Over, LoadSettleTime)
 			givingNodes[next.Leader] = true
 		}
-		o.strains.groups = append(o.strains.groups, next)
+		o.Strains.groups = append(o.Strains.groups, next)
 	}
 	for _, n := range o.Nodes {
-		utilization := ProcessorsOf(n).Utilization()
-		next := earlier.strains.Node(n.ID).after(elapsed, utilization)
+		utilization := n.Processors().Utilization()
+		next := earlier.Strains.Node(n.ID).after(elapsed, utilization)
 		if next.IsCritical(utilization) {
 			next.Rest = RestTime
 		}
 		if givingNodes[n.ID] {
 			next.Over = min(next.Over, LoadSettleTime)
 		}
-		o.strains.nodes = append(o.strains.nodes, NodeStrain{n.ID, next})
+		o.Strains.nodes = append(o.Strains.nodes, NodeStrain{n.ID, next})
 	}
 }
 
@@ -195,11 +189,11 @@ func storedShedAt(s *State) ClusterSize {
 			continue
 		}
 		for _, o := range d.Planned {
-			if b, ok := o.Body.(SetPreferred); ok && inputs.Observed.strains.isShedding(b.Group, b.Node) {
+			if b, ok := o.Body.(SetPreferred); ok && inputs.Observed.Strains.isShedding(b.Group, b.Node) {
 				return ClusterSizeOf(inputs.State)
 			}
 		}
-		return inputs.Observed.strains.ShedAt
+		return inputs.Observed.Strains.ShedAt
 	}
 	return ClusterSize{}
 }
@@ -211,7 +205,7 @@ func (g GroupStrain) afterReport(s *State, observed ObservedGroup, elapsed time.
 	if observed.Measured >= firstMeasurement {
 		g.Work = ReplicaWork{}
 		for _, l := range ServedShardLoads(s.Shards, g.ID, observed.Loads) {
-			g.Work.add(WorkOf(l))
+			g.Work.add(l.Work())
 		}
 	}
 	g.Strain = g.after(elapsed, g.Work.InGroup().Utilization())

@@ -19,14 +19,14 @@ import (
 // LostAt returns when a node will have been down for replace-after, and its maintenance will be over, in Unix
 // milliseconds. The result isDown is false if the node is not down.
 func LostAt(s *State, n Node) (at int64, isDown bool) {
-	m, _ := Find(s.maintenances, n.ID)
+	m, _ := Find(s.Maintenances, n.ID)
 	return max(n.Since+ReplaceAfter(s.Policy).Milliseconds(), m.Until), n.State == shardmap.NodeDown
 }
 
 // isLost reports whether a node must give up its name if another one asks for it.
 func isLost(s *State, n Node) bool {
 	at, isDown := LostAt(s, n)
-	return isDown && at <= s.Time && !s.maintenances.Has(n.ID)
+	return isDown && at <= s.Time && !s.Maintenances.Has(n.ID)
 }
 
 // nameGrant is the outcome of a node's request for its name.
@@ -48,7 +48,7 @@ func grantName(s *State, c Register, id raft.NodeID) (nameGrant, error) {
 	}
 	refusal := &NameTakenError{Name: c.Name, Node: holder.ID}
 	// A node that has registered under one name cannot claim another node's.
-	own, _ := NodeOf(s, id)
+	own, _ := s.Node(id)
 	ownName, _ := nodename.Original(own.Name, uint64(id))
 	hasOtherName := own.RandomID != "" && ownName != c.Name
 	if !s.Has(protocol.Level8) || hasOtherName {
@@ -94,7 +94,7 @@ func TryRegister(s *State, c Register, now int64) (changes bool, err error) {
 // down but not in maintenance, and no group has a replica on it. After a recovery, the groups must first have
 // confirmed their members.
 func IsObsolete(s *State, n Node) bool {
-	if !s.Has(protocol.Level8) || n.State != shardmap.NodeDown || s.maintenances.Has(n.ID) {
+	if !s.Has(protocol.Level8) || n.State != shardmap.NodeDown || s.Maintenances.Has(n.ID) {
 		return false
 	}
 	_, isReplaced := nodename.Original(n.Name, uint64(n.ID))

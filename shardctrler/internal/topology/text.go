@@ -32,7 +32,7 @@ func GroupsText(groups []Group) string {
 
 // otherTargetsText lists the groups that can take shards, except for the given group.
 func (s *State) otherTargetsText(except raft.GroupID) string {
-	return cmp.Or(phrase.IDs(slices.DeleteFunc(ServingGroups(s), func(id raft.GroupID) bool { return id == except })), "none")
+	return cmp.Or(phrase.IDs(slices.DeleteFunc(s.ServingGroups(), func(id raft.GroupID) bool { return id == except })), "none")
 }
 
 // MembersText lists members as replica@node. It is stored in events, so it must not
@@ -47,10 +47,10 @@ func MembersText(members []shardmap.Member) phrase.Text {
 	return phrase.New(strings.Join(formats, " "), args...)
 }
 
-// NamesIn returns the names of the nodes of a state.
-func NamesIn(s *State) phrase.Names {
+// Names returns the names of the nodes of a state.
+func (s *State) Names() phrase.Names {
 	return func(id uint64) string {
-		n, _ := NodeOf(s, raft.NodeID(id))
+		n, _ := s.Node(raft.NodeID(id))
 		return n.Name
 	}
 }

@@ -25,13 +25,13 @@ type Access struct {
 	// Revision is the index of the last entry that changed Enforced or a user.
 	Revision uint64
 	Enforced bool
-	// missing is zero below feature level 8.
-	missing MissingRights
+	// Missing is zero below feature level 8.
+	Missing MissingRights
 }
 
 // MissingRights says what a cluster lacks that has received the keys of another one, by a restore or a take-over.
 //
-// It is also a command, from feature level 8 on, which adds to Access.missing. The zero value clears it instead. Its
+// It is also a command, from feature level 8 on, which adds to Access.Missing. The zero value clears it instead. Its
 // result is nil.
 type MissingRights struct {
 	// Users is true until a user is set.
@@ -39,9 +39,6 @@ type MissingRights struct {
 	// Enforcement is true until rights are enforced.
 	Enforcement bool
 }
-
-// MissingRightsOf returns what the cluster lacks. It is no method, because State is public.
-func MissingRightsOf(s *State) MissingRights { return s.Access.missing }
 
 // ErrMissingRightsNeedLevel8 refuses MissingRights below feature level 8.
 var ErrMissingRightsNeedLevel8 = Stalef("the warning about missing rights needs feature level 8: upgrade all nodes, and then run flotilla upgrade finish")
@@ -155,7 +152,7 @@ func storeUser(d *draft, c PutUser) {
 	}
 	u.User = shardmap.User{Name: c.Name, Rules: c.Rules, Revision: uint64(d.Applied)}
 	put(d, &d.Users, u)
-	d.Access.missing.Users = false
+	d.Access.Missing.Users = false
 	d.accessChanged("set-user", "user "+c.Name, c.RedactedRules)
 }
 
@@ -189,7 +186,7 @@ func (d *draft) enforce(c SetEnforced) {
 	}
 	d.Access.Enforced = c.On
 	if c.On {
-		d.Access.missing.Enforcement = false
+		d.Access.Missing.Enforcement = false
 		d.accessChanged("enforce-access", "cluster", "a certificate must be that of a node or a user")
 	} else {
 		d.accessChanged("relax-access", "cluster", "a certificate without a user may do everything")
@@ -212,7 +209,7 @@ func (c MissingRights) applyTo(d *draft) error {
 	if !d.Has(protocol.Level8) {
 		return ErrMissingRightsNeedLevel8
 	}
-	old := d.Access.missing
+	old := d.Access.Missing
 	next, reason := MissingRights{}, "the warning about missing rights is dismissed"
 	if c != (MissingRights{}) {
 		next.Users = old.Users || c.Users
@@ -220,7 +217,7 @@ func (c MissingRights) applyTo(d *draft) error {
 		reason = "the cluster gets the keys of another one without its rights"
 	}
 	if next != old {
-		d.Access.missing = next
+		d.Access.Missing = next
 		d.touched[recordKey{kind: recordAccess}] = true
 		d.addEvent("restore", "cluster", reason)
 	}

@@ -86,7 +86,7 @@ func TestMissingRights(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if topology.MissingInAccess(r.State.Access) != step.want || restored.Access != r.State.Access {
+		if r.State.Access.Missing != step.want || restored.Access != r.State.Access {
 			t.Errorf("after %+v the state has %+v, and its record %+v; want that %+v is missing", step.command, r.State.Access, restored.Access, step.want)
 		}
 	}
