@@ -118,6 +118,7 @@ once.`,
 	add("measure", "Measure and verify:", measurecmd.NewBenchCommand(g), measurecmd.NewCheckCommand(g), measurecmd.NewVerifyCommand(g))
 	root.AddCommand(newVersionCommand(g))
 	cli.GuardFlags(root)
+	cli.AddSuggestions(root)
 	root.SetVersionTemplate("{{.Version}}\n")
 	return root
 }

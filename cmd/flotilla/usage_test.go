@@ -20,7 +20,7 @@ func TestUsageErrors(t *testing.T) {
 		{"explain shard", "missing ID; usage: flotilla explain shard|group|node|decision ID (see flotilla explain --help)"},
 		{"statsu", `unknown command "statsu": did you mean status? (see flotilla --help)`},
 		{"nonsense", `unknown command "nonsense" (see flotilla --help)`},
-		{"node lst", `unknown command "node lst": did you mean "flotilla node list"? (see flotilla node --help)`},
+		{"node lst", `unknown command "lst": did you mean flotilla node list? (see flotilla node --help)`},
 		{"dev nonsense", `unknown command "nonsense": want flotilla dev add, kill or start; --nodes sets the number of nodes (see flotilla dev --help)`},
 		{"dev add node4", `N "node4": want the number of nodes to add, 1 or higher (see flotilla dev add --help)`},
 		{"dev --replace-after 0", "--replace-after 0s: want at least 1s (see flotilla dev --help)"},

@@ -56,7 +56,6 @@ var otherTextMatches = map[string][]string{
 		"internal/redis/redistest/redistest.go:launch",
 	},
 	"the text is a command, a header, a format string or a part of a file": {
-		"cmd/flotilla/internal/cli/guess.go:withArguments",
 		"internal/storage/disk/format.go:readFormat",
 		"internal/storage/disk/names.go:ReadContents",
 		"internal/etcd/etcdport/caller.go:callerOf",

@@ -45,7 +45,7 @@ func CheckArgs(c *cobra.Command, args []string) error {
 	case len(args) < required:
 		return Usagef("missing %s; %s", JoinWords(names[len(args):required], "and"), usage)
 	case len(args) > 0 && len(names) == 0 && c.HasSubCommands():
-		return withArgumentAdvice(c, needSubcommand(c, args))
+		return needSubcommand(c, args)
 	case len(args) > len(names) && !repeated:
 		return withArgumentAdvice(c, Usagef("unexpected argument %q; %s", args[len(names)], usage))
 	}
@@ -65,10 +65,14 @@ func needSubcommand(c *cobra.Command, args []string) error {
 	for _, sub := range c.Commands() {
 		names = append(names, sub.Name())
 	}
-	if len(args) > 0 {
-		return Usagef("unknown command %q: want %s %s", args[0], c.CommandPath(), JoinWords(names, "or"))
+	if len(args) == 0 {
+		return Usagef("missing subcommand: want %s %s", c.CommandPath(), JoinWords(names, "or"))
 	}
-	return Usagef("missing subcommand: want %s %s", c.CommandPath(), JoinWords(names, "or"))
+	c.SuggestionsMinimumDistance = 1
+	if meant := c.SuggestionsFor(args[0]); len(meant) > 0 {
+		return Usagef("unknown command %q: did you mean %s %s?", args[0], c.CommandPath(), JoinWords(slices.Compact(meant), "or"))
+	}
+	return withArgumentAdvice(c, Usagef("unknown command %q: want %s %s", args[0], c.CommandPath(), JoinWords(names, "or")))
 }
 
 // JoinWords joins words with commas, and puts the conjunction before the last one.
@@ -98,7 +102,7 @@ func FlagError(c *cobra.Command, err error) error {
 		return Usagef("--%s needs a value", missing.GetFlag().Name)
 	}
 	if name, isUnknown := strings.CutPrefix(err.Error(), "unknown flag: --"); isUnknown {
-		if meant := guessFlags(c, name); len(meant) > 0 {
+		if meant := suggestFlags(c, name); len(meant) > 0 {
 			return Usagef("%v: did you mean %s?", err, JoinWords(meant, "or"))
 		}
 	}
@@ -149,7 +153,7 @@ func CobraUsage(err error) (text string, isUsage bool) {
 		if match[2] == "" {
 			return match[1], true
 		}
-		return match[1] + ": did you mean " + JoinWords(strings.Fields(match[2]), "or") + "?", true
+		return match[1] + ": did you mean " + JoinWords(slices.Compact(strings.Fields(match[2])), "or") + "?", true
 	}
 	if match := missingFlags.FindStringSubmatch(text); match != nil {
 		return "missing " + JoinWords(flagNames(strings.Split(strings.ReplaceAll(match[1], `"`, ""), ", ")), "and"), true
