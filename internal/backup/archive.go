@@ -177,7 +177,7 @@ func (a *Archive) run(ctx context.Context) error {
 		return err
 	}
 	a.keeper.setArchive(a.Repository.String() + "@" + s.repositoryID)
-	s.pace.bytesPerSecond = a.Options.BytesPerSecond
+	s.pace = newRateLimiter(a.Options.BytesPerSecond)
 	s.options = a.Options
 	s.isArchive = true
 	s.lock = lock

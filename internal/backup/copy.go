@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/time/rate"
 	"google.golang.org/protobuf/encoding/protodelim"
 	"google.golang.org/protobuf/proto"
 
@@ -43,7 +44,7 @@ type copier struct {
 	pollPause time.Duration
 	// wake interrupts the pause between polls. Its capacity is 1.
 	wake chan struct{}
-	pace *rateLimiter
+	pace *rate.Limiter
 	// timeout and stride apply to reads of the log.
 	timeout adaptiveTimeout
 	stride  stride.Stride
@@ -245,7 +246,7 @@ func (c *copier) copyState(ctx context.Context, replica flotillav1.BackupClient,
 		}
 		copied += int64(len(piece.GetData()))
 		c.setCopiedBytes(copied)
-		if err := c.pace.wait(ctx, len(piece.GetData())); err != nil {
+		if err := waitForBytes(ctx, c.pace, len(piece.GetData())); err != nil {
 			return err
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/time/rate"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/backup/repository"
@@ -70,7 +71,7 @@ func Create(ctx context.Context, cluster Cluster, repo *repository.Repository, o
 	if s.repositoryID, err = repo.ID(ctx); err != nil {
 		return nil, err
 	}
-	s.pace.bytesPerSecond = o.BytesPerSecond
+	s.pace = newRateLimiter(o.BytesPerSecond)
 	s.options = o
 	r, err := s.next()
 	if err == nil && !r.IsWhole() {
@@ -117,7 +118,7 @@ type series struct {
 	recordedCopies int64
 	// stalls reports stalls, and says whether the series retries forever.
 	stalls  *StallReporter
-	pace    rateLimiter
+	pace    *rate.Limiter
 	options Options
 	users   usersRecorder
 	// clocks is the reading of the nodes' clocks at the last cut.
@@ -287,7 +288,7 @@ func (s *series) startCopies() {
 	for _, g := range s.m.Groups {
 		if s.lacksCopier(g) {
 			c := newCopier(s.cluster, s.clusterID, g.ID, s.repo)
-			c.pace = &s.pace
+			c.pace = s.pace
 			c.isArchive = s.isArchive
 			c.lock = s.lock
 			c.shardMap = s.m

@@ -2,41 +2,28 @@ package backup
 
 import (
 	"context"
-	"sync"
 	"time"
+
+	"golang.org/x/time/rate"
 
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
-// burstTimeMax is how much unused time can be saved up for a burst.
-const burstTimeMax = 100 * time.Millisecond
-
-// rateLimiter limits the rate at which bytes are copied.
-type rateLimiter struct {
-	// bytesPerSecond is the limit. 0 means unlimited.
-	bytesPerSecond int64
-
-	// mu guards next.
-	mu sync.Mutex
-	// next is the earliest time at which more bytes may be copied.
-	next time.Time
+// newRateLimiter returns a limiter of copied bytes. It saves up at most 100 ms for a burst. 0 means unlimited.
+func newRateLimiter(bytesPerSecond int64) *rate.Limiter {
+	if bytesPerSecond == 0 {
+		return rate.NewLimiter(rate.Inf, 0)
+	}
+	return rate.NewLimiter(rate.Limit(bytesPerSecond), int(max(1, bytesPerSecond/10)))
 }
 
-// wait accounts for n bytes, and blocks until more may be copied.
-func (p *rateLimiter) wait(ctx context.Context, n int) error {
-	if p.bytesPerSecond == 0 {
-		return nil
+// waitForBytes blocks until n more bytes may be copied. Unlike WaitN, it takes more than a burst, and fails only when
+// ctx has ended.
+func waitForBytes(ctx context.Context, l *rate.Limiter, n int) error {
+	for ; n > 0 && l.Limit() != rate.Inf; n -= l.Burst() {
+		if err := tick.Sleep(ctx, l.ReserveN(time.Now(), min(n, l.Burst())).Delay()); err != nil {
+			return err
+		}
 	}
-	p.mu.Lock()
-	now := time.Now()
-	if earliest := now.Add(-burstTimeMax); p.next.Before(earliest) {
-		p.next = earliest
-	}
-	p.next = p.next.Add(time.Duration(int64(n) * int64(time.Second) / p.bytesPerSecond))
-	delay := p.next.Sub(now)
-	p.mu.Unlock()
-	if delay <= 0 {
-		return nil
-	}
-	return tick.Sleep(ctx, delay)
+	return nil
 }

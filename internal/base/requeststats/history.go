@@ -7,6 +7,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
 const (
@@ -35,12 +36,10 @@ func (h *History) Run(ctx context.Context) {
 	for {
 		now := time.Now()
 		end := now.Truncate(sampleTime).Add(sampleTime)
-		select {
-		case <-time.After(end.Sub(now)):
-			h.addSample(end.UnixMilli())
-		case <-ctx.Done():
+		if tick.Sleep(ctx, end.Sub(now)) != nil {
 			return
 		}
+		h.addSample(end.UnixMilli())
 	}
 }
 

@@ -17,6 +17,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/clustername"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	levels "github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 )
@@ -58,9 +59,7 @@ func (c *Client) InitAndWait(ctx context.Context, r *flotillav1.InitRequest, std
 			fmt.Fprintf(stderr, "flotilla: waiting for %s\n", waitingFor)
 			printed = waitingFor
 		}
-		select {
-		case <-time.After(InitPollInterval):
-		case <-ctx.Done():
+		if tick.Sleep(ctx, InitPollInterval) != nil {
 			why := "interrupted while"
 			if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 				why = "timed out"

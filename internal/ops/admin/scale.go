@@ -14,6 +14,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/nodename"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -226,10 +227,8 @@ func (s *Scaler) waitStopped(ctx context.Context, n *flotillav1.Node) error {
 		if !printed {
 			fmt.Fprintf(s.Stderr, "flotilla: waiting for node %s to stop\n", n.Name)
 		}
-		select {
-		case <-ctx.Done():
+		if tick.Sleep(ctx, stopPollInterval) != nil {
 			return fmt.Errorf("node %s has not stopped yet, and is not removed", n.Name)
-		case <-time.After(stopPollInterval):
 		}
 	}
 }

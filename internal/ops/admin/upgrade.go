@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	levels "github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
@@ -167,9 +168,7 @@ func (c *Client) FinishUpgrade(ctx context.Context, o FinishOptions) (*flotillav
 		if s.Level < s.Next && (!starting || time.Since(began) >= finishGrace) {
 			return nil, notFinished(s)
 		}
-		select {
-		case <-time.After(finishPollInterval):
-		case <-ctx.Done():
+		if tick.Sleep(ctx, finishPollInterval) != nil {
 			return nil, notFinished(s)
 		}
 	}

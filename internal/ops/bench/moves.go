@@ -12,6 +12,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -179,12 +180,10 @@ func MovingKeys() (keys []string) {
 }
 
 func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-		return nil
-	case <-ctx.Done():
+	if tick.Sleep(ctx, d) != nil {
 		return errors.New("stopped")
 	}
+	return nil
 }
 
 // rates returns the requests per second since the previous call, on the moving shard and on the others.
