@@ -17,7 +17,7 @@ func TestTheZoneComesFromTheEnvironment(t *testing.T) {
 		{env: "a", want: "a"},
 		{env: " rack 1\r\n", want: "rack 1"},
 		{env: " "},
-		{env: "z\xfcrich", want: "zürich"},
+		{env: "z\xfcrich", want: "z\ufffdrich"},
 		{env: "zürich", want: "zürich"},
 		{env: "a", option: "b", want: "b"},
 		{env: "a", self: func() raft.NodeID { return 0 }},

@@ -120,7 +120,10 @@ func Start(options Options) (*Node, error) {
 	}
 	recentLog := new(debugbundle.Log)
 	options.Logger = recentLog.Tee(cmp.Or(options.Logger, slog.New(slog.DiscardHandler)))
-	options = withValidText(options)
+	options, err := withValidText(options)
+	if err != nil {
+		return nil, err
+	}
 	if err := options.CheckExposure(context.Background()); err != nil { // Package hosts sets a timeout for each lookup.
 		return nil, err
 	}

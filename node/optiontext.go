@@ -1,37 +1,44 @@
 package node
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
-
-	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 )
 
 // withValidText returns the options with valid UTF-8 in each text that the node sends to others. Protocol Buffers
-// refuse other bytes, so one such name would keep the whole shard map from being sent. It logs each change. Paths and
-// passwords keep their bytes.
-func withValidText(o Options) Options {
-	convert := func(option string, text *string) {
-		if !utf8.ValidString(*text) {
-			*text = textfile.ToUTF8(*text)
-			o.Logger.Warn("an option is not UTF-8, so it is read as Latin-1", "option", option, "read_as", *text)
+// refuse other bytes, so one such name would keep the whole shard map from being sent. Paths and passwords keep their
+// bytes.
+func withValidText(o Options) (Options, error) {
+	for _, addr := range append([]string{o.Advertise, o.EtcdAdvertise}, o.Join...) {
+		if !utf8.ValidString(addr) {
+			return o, fmt.Errorf("the address %q is not UTF-8 text", addr)
 		}
 	}
-	convert("name", &o.Name)
-	convert("zone", &o.Zone)
-	convert("advertise", &o.Advertise)
-	convert("etcd-advertise", &o.EtcdAdvertise)
-	o.Join = slices.Clone(o.Join)
-	for i := range o.Join {
-		convert("join", &o.Join[i])
+	if name, zone := asStored(o.Name), asStored(o.Zone); name != o.Name || zone != o.Zone {
+		o.Name, o.Zone = name, zone
+		o.Logger.Warn("the name or the zone is not UTF-8: write them in UTF-8 as shown here", "name", name, "zone", zone)
 	}
 	// Trimming would change the zone of a node that has run like this, and make the planner move replicas.
 	if o.Zone != strings.TrimSpace(o.Zone) || strings.ContainsFunc(o.Zone, func(r rune) bool { return !unicode.IsPrint(r) }) {
 		o.Logger.Warn("the zone has invisible characters, so it differs from a zone that looks the same: correct --zone", "zone", o.Zone)
 	}
-	return o
+	return o, nil
+}
+
+// asStored returns a name or a zone as releases from 0.6.0 on have stored it: each byte that is not part of a UTF-8
+// character stands for that character of Latin-1. If this changed, such a node could not open its directory.
+func asStored(text string) string {
+	var b strings.Builder
+	for i, r := range text {
+		if r == utf8.RuneError && !strings.HasPrefix(text[i:], "\ufffd") {
+			r = rune(text[i])
+		}
+		b.WriteRune(r)
+	}
+	return b.String()
 }
 
 // isStoredAs reports whether a node's name matches the one in its identity. Releases up to 0.5.0 have stored a

@@ -15,7 +15,6 @@ func TestNodesWithLatin1OptionsFormACluster(t *testing.T) {
 		cl.openEtcd(func(_ int, o *Options) {
 			o.Name = strings.ReplaceAll(o.Name, "ü", "\xfc")
 			o.Zone = "z\xfcrich"
-			o.EtcdAdvertise = "h\xf6st:2379"
 		})
 		for range 2 {
 			i := cl.AddNode()
@@ -37,22 +36,25 @@ func TestNodesWithLatin1OptionsFormACluster(t *testing.T) {
 	})
 }
 
-func TestOddTextInOptionsIsLogged(t *testing.T) {
+func TestOddTextInOptionsIsReported(t *testing.T) {
 	for _, c := range []struct {
 		options Options
 		want    string
 	}{
 		{Options{Name: "nü\ufffd", Zone: "rack 1", DataDir: "d\xfc", RespPassword: "\xfc"}, ""},
-		{Options{Name: "é\xfc"}, "option=name read_as=éü"},
-		{Options{Advertise: "h\xf6st"}, "option=advertise read_as=höst"},
-		{Options{Join: []string{"a:1", "h\xf6st:1"}}, "option=join read_as=höst:1"},
+		{Options{Name: "é\xfc"}, "name=éü"},
+		{Options{Advertise: "h\xf6st"}, `"h\xf6st" is not UTF-8`},
+		{Options{Join: []string{"a:1", "h\xf6st:1"}}, `"h\xf6st:1" is not UTF-8`},
 		{Options{Zone: "a\r"}, `zone="a\r"`},
 		{Options{Zone: "a "}, `zone="a "`},
 		{Options{Zone: "\ufeffa"}, `zone="\ufeffa"`},
 	} {
 		var log strings.Builder
 		c.options.Logger = slog.New(slog.NewTextHandler(&log, nil))
-		got := withValidText(c.options)
+		got, err := withValidText(c.options)
+		if err != nil {
+			log.WriteString(err.Error())
+		}
 		if !strings.Contains(log.String(), c.want) || (c.want == "") != (log.Len() == 0) {
 			t.Errorf("got the log %q, want %q", &log, c.want)
 		}

@@ -85,7 +85,7 @@ func TestWrongConfigFile(t *testing.T) {
 		"name = “a”":                    ":1: name: “a”: use straight quotes",
 		"resp-password-file = #secret":  ":1: resp-password-file: #secret: a value that begins with # needs quotes",
 		"resp-password-file =":          ":1: resp-password-file has no value: give one, or remove the line",
-		"{\\rtf1 name = n1":             " is an RTF document: save it as plain text",
+		"a\x00=\x001\x00":               " is not UTF-8 text: save it as UTF-8",
 		"name = Z\xfcrich":              " is not UTF-8 text: save it as UTF-8",
 		strings.Repeat("#\n", 600*1024): " has 1228800 bytes: it is not a configuration file",
 	} {

@@ -11,7 +11,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/flotilla-kv/flotilla/internal/base/textfile"
+	"github.com/flotilla-kv/flotilla/internal/base/secretfile"
 )
 
 // ErrKey means that the key does not match the repository.
@@ -37,7 +37,7 @@ func (r *Repository) IsEncrypted() bool { return r.keys.dataCipher != nil }
 // newKeys derives the keys of a new repository from a key file. It uses only the visible text, so that the key still
 // works if the user has to retype it or saves it with another editor.
 func newKeys(file []byte, salt string) (keys, error) {
-	secret := textfile.NewSecret(file)
+	secret := secretfile.New(file)
 	if err := checkKeyBytes(len(file)); err != nil {
 		return keys{}, err
 	}
@@ -52,7 +52,7 @@ func newKeys(file []byte, salt string) (keys, error) {
 // findKeys derives the keys of an existing repository, given the salt and check value from its format file. It tries
 // several forms of the key file, because release 0.2.0 used the file's raw bytes.
 func findKeys(file []byte, salt, check string) (keys, error) {
-	for _, form := range textfile.NewSecret(file).Forms() {
+	for _, form := range secretfile.New(file).Forms() {
 		if k, err := deriveKeys(form, salt); err != nil || k.checkValue == check {
 			return k, err
 		}

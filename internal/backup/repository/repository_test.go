@@ -149,7 +149,7 @@ func TestKeys(t *testing.T) {
 // TestKeyFilesSavedInOtherWays checks that a key still works after a user has retyped it or saved it with another
 // editor.
 func TestKeyFilesSavedInOtherWays(t *testing.T) {
-	keyFiles := saved.Variants("dGhpcyBpcyBhIGtleSBvZiB0aGlydHktdHdvIGJ5\ndGVzLCBvciBtb3Jl\n")
+	keyFiles := saved.SecretVariants("dGhpcyBpcyBhIGtleSBvZiB0aGlydHktdHdvIGJ5\ndGVzLCBvciBtb3Jl\n")
 	for createForm, key := range keyFiles {
 		m := newMemory()
 		openMemory(t, m, key)
@@ -164,7 +164,7 @@ func TestKeyFilesSavedInOtherWays(t *testing.T) {
 // TestKeysOfRelease0_2 opens repositories of release 0.2.0, which used the raw bytes of the key file without
 // trailing newlines.
 func TestKeysOfRelease0_2(t *testing.T) {
-	keyFiles := saved.Variants("dGhpcyBpcyBhIGtleSBvZiB0aGlydHktdHdvIGJ5dGVz\n")
+	keyFiles := saved.SecretVariants("dGhpcyBpcyBhIGtleSBvZiB0aGlydHktdHdvIGJ5dGVz\n")
 	keyFiles["random"] = []byte("\xff\xfe\x01\x00 0123456789 0123456789 012\r\n")
 	expectOpens := func(createForm, openForm string) {
 		old, err := deriveKeys(strings.TrimRight(string(keyFiles[createForm]), "\r\n"), "salt")
@@ -186,7 +186,7 @@ func TestKeysOfRelease0_2(t *testing.T) {
 }
 
 func TestAShortKeyInUTF16IsRefused(t *testing.T) {
-	password := saved.Variants("a password on Windows")["PowerShell"]
+	password := saved.SecretVariants("a password on Windows")["PowerShell"]
 	if _, err := openIn(t.Context(), newMemory(), "memory", Options{Key: password}, true /* create */); err == nil || !strings.Contains(err.Error(), "has 21 bytes, want at least 32") {
 		t.Errorf("a short password in a file of %d bytes: got %v, want an error that counts only the visible text", len(password), err)
 	}

@@ -2,80 +2,24 @@ package textfile
 
 import (
 	"bytes"
-	"encoding/binary"
 	"errors"
-	"slices"
 	"strings"
-	"unicode/utf16"
 	"unicode/utf8"
+
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
-// Errors of Decode. Each continues a sentence such as "the file is ...".
-var (
-	ErrNotText = errors.New("not UTF-8 text: save it as UTF-8")
-	ErrRTF     = errors.New("an RTF document: save it as plain text")
-)
-
-const bom = "\ufeff"
+// ErrNotText continues a sentence such as "the file is ...".
+var ErrNotText = errors.New("not UTF-8 text: save it as UTF-8")
 
 // Decode returns the text of a file, without a byte-order mark and with "\n" at the end of lines.
 func Decode(content []byte) (string, error) {
-	text := string(content)
-	if order := utf16ByteOrder(content); order != nil && len(content)%2 == 0 {
-		text = fromUTF16(content, order)
-		if strings.Contains(text, "\ufffd") {
-			// The decoder has replaced invalid UTF-16.
-			return "", ErrNotText
-		}
-	}
-	text = strings.TrimPrefix(text, bom)
-	switch {
-	case !utf8.ValidString(text) || strings.Contains(text, "\x00"):
+	text, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), content)
+	// The decoder replaces invalid UTF-16 with U+FFFD, and passes invalid UTF-8 on. ContainsRune finds both.
+	isInvalid := !utf8.Valid(content) && bytes.ContainsRune(text, utf8.RuneError)
+	if err != nil || isInvalid || bytes.Contains(text, []byte{0}) {
 		return "", ErrNotText
-	case strings.HasPrefix(text, `{\rtf`):
-		return "", ErrRTF
 	}
-	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text), nil
-}
-
-// utf16ByteOrder returns the byte order of a file in UTF-16, nil for others. Without a byte-order mark, only
-// text in Latin letters is recognized: half of its bytes are 0.
-func utf16ByteOrder(content []byte) binary.ByteOrder {
-	switch {
-	case bytes.HasPrefix(content, []byte("\xff\xfe")):
-		return binary.LittleEndian
-	case bytes.HasPrefix(content, []byte("\xfe\xff")):
-		return binary.BigEndian
-	case len(content) < 2:
-		return nil
-	}
-	// hasNonZero[0] and hasNonZero[1] are true if a non-zero byte occurs at an even or an odd offset.
-	var hasNonZero [2]bool
-	for i, b := range content {
-		hasNonZero[i%2] = hasNonZero[i%2] || b != 0
-	}
-	switch hasNonZero {
-	case [2]bool{true, false}:
-		return binary.LittleEndian
-	case [2]bool{false, true}:
-		return binary.BigEndian
-	}
-	return nil
-}
-
-func fromUTF16(content []byte, order binary.ByteOrder) string {
-	units := make([]uint16, 0, len(content)/2)
-	for pair := range slices.Chunk(content, 2) {
-		units = append(units, order.Uint16(pair))
-	}
-	return string(utf16.Decode(units))
-}
-
-// toUTF16 encodes text as Windows does.
-func toUTF16(text string) string {
-	var b []byte
-	for _, unit := range utf16.Encode([]rune(text)) {
-		b = binary.LittleEndian.AppendUint16(b, unit)
-	}
-	return string(b)
+	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(text)), nil
 }

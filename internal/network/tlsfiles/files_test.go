@@ -84,10 +84,13 @@ func TestFilesSavedInOtherWays(t *testing.T) {
 	ca, other := tlstest.NewCA(t, "ca"), tlstest.NewCA(t, "other")
 	pair := ca.Node(t, host)
 	bundle := saved.Variants(string(ca.PEM) + string(other.PEM))
-	certs, keys := saved.Variants(string(pair.Cert)), saved.Variants(string(pair.Key))
+	certs, keys := saved.Variants(string(pair.Cert)), saved.SecretVariants(string(pair.Key))
 	indented := func(text []byte) []byte { return []byte("  " + strings.ReplaceAll(string(text), "\n", "\n  ")) }
 	bundle["indented"], certs["indented"], keys["indented"] = indented(ca.PEM), indented(pair.Cert), indented(pair.Key)
-	for way := range certs {
+	for way := range keys {
+		if certs[way] == nil {
+			bundle[way], certs[way] = ca.PEM, pair.Cert // Only keys may have this form.
+		}
 		paths := tlstest.FilesIn(t.TempDir())
 		write(t, paths.CA, bundle[way])
 		write(t, paths.Cert, certs[way])
@@ -119,7 +122,9 @@ func TestLoadRefuses(t *testing.T) {
 		"second of a bundle damaged": {func(t *testing.T, f tlstest.Files) {
 			write(t, f.CA, append(bytes.Clone(ca.PEM), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: []byte("x")})...))
 		}, []string{"--tls-ca", "certificate 2", "damaged"}},
-		"RTF": {func(t *testing.T, f tlstest.Files) { write(t, f.Cert, append([]byte(`{\rtf1\ansi `), good.Cert...)) }, []string{"--tls-cert", "node.crt", "RTF document: save it as plain text"}},
+		"UTF-16 without a mark": {func(t *testing.T, f tlstest.Files) {
+			write(t, f.Cert, saved.SecretVariants(string(good.Cert))["UTF-16 without a mark"])
+		}, []string{"--tls-cert", "node.crt", "save it as plain text in UTF-8"}},
 		"DER": {func(t *testing.T, f tlstest.Files) {
 			block, _ := pem.Decode(good.Cert)
 			write(t, f.Cert, block.Bytes)

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/secretfile"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 )
 
@@ -70,11 +71,12 @@ func readSet(options Options, now time.Time) (*fileSet, error) {
 	var content [3][]byte
 	for i, file := range paths.withFlags() {
 		var err error
-		content[i], err = readPEM(file.path)
+		content[i], err = readFile(file.path)
 		if err != nil {
 			return nil, textfile.FlagErrorf(file.flag, " %s: %w", file.path, err)
 		}
 	}
+	content = [3][]byte{textfile.PlainPEM(content[0]), textfile.PlainPEM(content[1]), textfile.PlainPEM(secretfile.Text(content[2]))}
 	authorities, err := parseCertificates(content[0])
 	if err != nil {
 		return nil, textfile.FlagErrorf("--tls-ca", " %s: %w", paths.CA, err)
@@ -102,15 +104,6 @@ func readSet(options Options, now time.Time) (*fileSet, error) {
 	}
 	s.configure(poolOf(authorities))
 	return s, nil
-}
-
-// readPEM reads a file, and removes what editors add to PEM text.
-func readPEM(path string) ([]byte, error) {
-	content, err := readFile(path)
-	if err != nil {
-		return nil, err
-	}
-	return textfile.PlainPEM(content)
 }
 
 // readFile reads a regular file. It refuses pipes, which cannot be read again, and devices, which
@@ -180,7 +173,7 @@ func parseCertificates(content []byte) ([]*x509.Certificate, error) {
 	if _, err := x509.ParseCertificate(content); err == nil {
 		return nil, errors.New("the file is in DER format: convert it to PEM with openssl x509 -inform der")
 	}
-	return nil, errors.New(`the file has no certificate in PEM format ("-----BEGIN CERTIFICATE-----")`)
+	return nil, errors.New(`the file has no certificate in PEM format ("-----BEGIN CERTIFICATE-----"): if an editor shows one, save it as plain text in UTF-8`)
 }
 
 // checkKey detects common mistakes in a key file, because the library's errors do not explain them
@@ -204,7 +197,7 @@ func checkKey(content []byte) error {
 	if hasCertificate {
 		return errors.New("the file has a certificate and no private key: were the files swapped?")
 	}
-	return errors.New(`the file has no private key in PEM format ("-----BEGIN PRIVATE KEY-----")`)
+	return errors.New(`the file has no private key in PEM format ("-----BEGIN PRIVATE KEY-----"): if an editor shows one, save it as plain text in UTF-8`)
 }
 
 func pairError(paths Paths, err error) error {

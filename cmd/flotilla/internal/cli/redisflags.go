@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/internal/base/secretfile"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/network/tlsfiles"
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
@@ -53,7 +54,7 @@ func (f *RedisFlags) WithCredentials(s remote.Server) (_ remote.Server, err erro
 		if err != nil {
 			return s, fmt.Errorf("--redis-password-file: %w", err)
 		}
-		s.Password = textfile.NewSecret(content).Typed
+		s.Password = secretfile.New(content).Typed
 		if s.Password == "" {
 			return s, fmt.Errorf("--redis-password-file %s is empty", f.PasswordFile)
 		}
@@ -65,7 +66,7 @@ func (f *RedisFlags) WithCredentials(s remote.Server) (_ remote.Server, err erro
 		}
 		s.TLS.RootCAs = x509.NewCertPool()
 		if !s.TLS.RootCAs.AppendCertsFromPEM(pem) {
-			return s, fmt.Errorf("--redis-ca %s has no certificate in PEM format", f.ca)
+			return s, fmt.Errorf("--redis-ca %s has no certificate in PEM format: if an editor shows one, save it as plain text in UTF-8", f.ca)
 		}
 		if err := tlsfiles.RefuseRevoked(s.TLS, pem); err != nil {
 			return s, fmt.Errorf("--redis-ca %s: %w", f.ca, err)
@@ -82,11 +83,11 @@ func (f *RedisFlags) addCertificate(config *tls.Config) error {
 	if err != nil {
 		return fmt.Errorf("--redis-cert: %w", err)
 	}
-	key, err := textfile.ReadPEM(f.key)
+	key, err := textfile.Read(f.key)
 	if err != nil {
 		return fmt.Errorf("--redis-key: %w", err)
 	}
-	pair, err := tls.X509KeyPair(cert, key)
+	pair, err := tls.X509KeyPair(cert, textfile.PlainPEM(secretfile.Text(key)))
 	if err != nil {
 		return fmt.Errorf("--redis-cert %s with --redis-key %s: %w", f.cert, f.key, err)
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/flotilla-kv/flotilla/internal/base/secretfile"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/network/tlsfiles"
 )
@@ -37,12 +38,12 @@ func RefuseTLSFlags(flags *pflag.FlagSet) error {
 // ReadPassword reads a password file. Clients may send the password as typed or as the file's exact bytes, because
 // some of them read the same file. It logs a warning about content that is easy to overlook, such as a byte-order
 // mark.
-func ReadPassword(logger *slog.Logger, flag, file string) (textfile.Secret, error) {
+func ReadPassword(logger *slog.Logger, flag, file string) (secretfile.Secret, error) {
 	content, err := textfile.Read(file)
 	if err != nil {
-		return textfile.Secret{}, textfile.FlagErrorf(flag, ": %w", err)
+		return secretfile.Secret{}, textfile.FlagErrorf(flag, ": %w", err)
 	}
-	secret := textfile.NewSecret(content)
+	secret := secretfile.New(content)
 	switch {
 	case secret.Exact == "":
 		return secret, textfile.FlagErrorf(flag, " %s is empty", file)

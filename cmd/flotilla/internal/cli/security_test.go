@@ -22,7 +22,7 @@ func TestPasswordFiles(t *testing.T) {
 		secret, err := ReadPassword(slog.New(slog.NewTextHandler(&lines, nil)), "--resp-password-file", file)
 		return secret.Exact, secret.Typed, lines.String(), err
 	}
-	for format, content := range saved.Variants("secret\n") {
+	for format, content := range saved.SecretVariants("secret\n") {
 		exact, typed, log, err := read(content)
 		if exact != strings.TrimRight(string(content), "\r\n") || typed != "secret" || err != nil {
 			t.Errorf("%s: got exact %q, typed %q, %v; want the file's bytes and the plain password", format, exact, typed, err)

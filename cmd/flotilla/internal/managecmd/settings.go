@@ -6,6 +6,7 @@ import (
 	"io"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
@@ -13,7 +14,6 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/goal"
 	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
-	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/ops/verify"
@@ -75,7 +75,10 @@ and does not wait for the copies that follow from it, unless you use --wait.
   flotilla settings set copy-rate 50MiB`,
 		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, args []string) error {
-			r := &flotillav1.SetSettingRequest{Name: textfile.ToUTF8(args[0]), Value: textfile.ToUTF8(args[1])}
+			if !utf8.ValidString(args[0]) || !utf8.ValidString(args[1]) {
+				return cli.Usagef("%q %q is not UTF-8 text: set your terminal to UTF-8", args[0], args[1])
+			}
+			r := &flotillav1.SetSettingRequest{Name: args[0], Value: args[1]}
 			if _, err := strconv.Atoi(r.Value); err == nil && r.Name == "groups" {
 				return fmt.Errorf(`groups %q: want auto or fixed; "flotilla group add" and "flotilla group remove" change the number`, r.Value)
 			}

@@ -21,7 +21,8 @@ func (b *builder) readJSON(text string) error {
 		case errors.Is(err, io.EOF):
 			return nil
 		case errors.As(err, &syntax):
-			return fmt.Errorf("line %d: it is not valid JSON: %w", 1+strings.Count(text[:min(len(text), int(syntax.Offset))], "\n"), err)
+			line := strings.Count(text[:min(len(text), int(syntax.Offset))], "\n")
+			return fmt.Errorf("line %d: %.40q is not valid JSON: %w", line+1, strings.Split(text, "\n")[line], err)
 		case err != nil:
 			return fmt.Errorf("it is not valid JSON: %w", err)
 		}

@@ -48,15 +48,10 @@ func decode(content []byte) (string, error) {
 		return "", errors.New("it is in a spreadsheet's own format: save it as CSV")
 	}
 	text, err := textfile.Decode(content)
-	if errors.Is(err, textfile.ErrNotText) && !bytes.Contains(content, []byte{0}) {
-		// Spreadsheets on Windows save CSV in a code page.
-		text, err = textfile.Decode([]byte(textfile.ToUTF8(string(content))))
-	}
 	if err != nil {
 		return "", fmt.Errorf("it is %w", err)
 	}
-	// Word processors replace these characters while one types.
-	return strings.NewReplacer("\u00a0", " ", "\u202f", " ", "\u2009", " ", "–", "-", "“", `"`, "”", `"`, "→", "->").Replace(text), nil
+	return text, nil
 }
 
 // builder collects the assignments of a plan.
@@ -113,20 +108,18 @@ var (
 )
 
 func parseShards(text string) ([]shardmap.ShardID, error) {
-	text = strings.TrimSpace(text)
+	text = strings.Join(strings.Fields(text), " ") // Spreadsheets separate thousands with other kinds of spaces.
 	switch shard, isNumber := parseNumber(text); {
 	case isNumber && shard < shardmap.ShardsMax:
 		return []shardmap.ShardID{shardmap.ShardID(shard)}, nil
-	case splitNumber.MatchString(spacedDash.ReplaceAllString(text, "-")):
+	case splitNumber.MatchString(text):
 		return nil, fmt.Errorf("shard %.40q may be one number or two shards: write numbers without separators, or each shard in its own row", text)
 	case date.MatchString(text):
 		return nil, fmt.Errorf("shard %.40q looks like a date, which a spreadsheet makes of a range: format the column as text", text)
 	}
-	shards, err := shardlist.Parse(spacedDash.ReplaceAllString(text, "-"))
+	shards, err := shardlist.Parse(text)
 	if err != nil {
 		return nil, fmt.Errorf("shard %w", err)
 	}
 	return shards, nil
 }
-
-var spacedDash = regexp.MustCompile(` *- *`)

@@ -1,252 +1,244 @@
 package planfile
 
 import (
-	"cmp"
 	"encoding/csv"
 	"errors"
 	"fmt"
-	"iter"
+	"io"
 	"regexp"
 	"slices"
 	"strings"
 )
 
-// table reads the rows of a plan.
-type table struct {
-	// separator is set by the header. If it is 0, each row may have its own.
-	separator rune
-	// header is nil if the table has none.
-	header *columns
-}
+var (
+	// commentMark matches a # that begins a word.
+	commentMark = regexp.MustCompile(`(^|\s)#`)
+	// formulaError matches a line whose first cell reports a failed formula, such as #N/A or #REF!.
+	formulaError = regexp.MustCompile(`^[\s"]*(#(?:N/[AD]|NV|[\p{Lu}¡¿/0_]+[!?]))"?(?: *$| *[\t,;]| +\d+ *$)`)
+	// totalLabel matches the first cell of the row in which a spreadsheet adds up its columns.
+	totalLabel = regexp.MustCompile(`(?i)^((grand |sub)?totals?|sum):?$`)
+	// spacedComma matches a comma with the spaces around it.
+	spacedComma = regexp.MustCompile(` *, *`)
+
+	errQuote = errors.New(`a quotation mark is out of place or not closed: put the cell into quotation marks, and write "" for one within`)
+)
+
+func linePlace(number int) string { return fmt.Sprint("line ", number) }
 
 func (b *builder) readTable(text string) error {
-	t, headerLine := findHeader(text)
-	for l := range linesOf(text) {
-		place := fmt.Sprint("line ", l.number)
+	lines := strings.Split(text, "\n")
+	for i, line := range lines {
+		if cell := formulaError.FindStringSubmatch(line); cell != nil {
+			return fmt.Errorf("line %d: %.40q is the error of a formula in a spreadsheet: correct that cell", i+1, cell[1])
+		}
+	}
+	if t := findHeader(lines); t != nil {
+		return b.readRows(t, lines)
+	}
+	return b.readPairs(lines)
+}
+
+// readPairs reads a table without a header.
+func (b *builder) readPairs(lines []string) error {
+	for i, line := range lines {
+		cells, err := splitPair(line)
 		switch {
-		case l.isOpen:
-			return fmt.Errorf("a quotation mark is not closed in %.40q", l.row)
-		case l.number < headerLine && t.isAssignment(l.row):
-			return fmt.Errorf("%s: it is a row above the header: move the header to the top", place)
-		case l.number <= headerLine:
+		case err != nil:
+		case len(cells) == 0:
 			continue
+		case b.rows == 0 && !strings.ContainsAny(line, "0123456789"):
+			_, err = parseHeader(line, i+1) // The error says why this is no header.
+		case len(cells) != 2:
+			err = fmt.Errorf(`%.60q: want a shard and a group, or a first line that names the columns, such as "shard,group,note"`, line)
 		}
-		shards, group, err := t.readLine(l, b.rows == 0)
 		if err != nil {
-			return fmt.Errorf("%s: %w", place, err)
+			return fmt.Errorf("line %d: %w", i+1, err)
 		}
-		if shards == "" && group == "" {
-			if t.header != nil && strings.TrimSpace(l.row) == "" && t.isAssignment(l.comment) {
-				b.doubtfulLines = append(b.doubtfulLines, l.number)
-			}
-			continue
+		if len(cells) == 2 {
+			err = b.add(linePlace(i+1), cells[0], cells[1])
 		}
-		if err := b.add(place, shards, group); err != nil {
+		if err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// line is a line of a table, or several if a quoted cell spans them.
-type line struct {
-	// number is that of the last line.
-	number       int
-	row, comment string
-	// isOpen is true if the file ends within quotation marks.
-	isOpen bool
-}
-
-// indent has the characters that may precede a comment that fills its line. A spreadsheet puts it into quotation marks.
-const indent = " \t\""
-
-func linesOf(text string) iter.Seq[line] {
-	return func(yield func(line) bool) {
-		number, pending := 0, ""
-		for part := range strings.SplitSeq(text, "\n") {
-			number++
-			row, comment, isOpen := cutComment(pending + part)
-			if pending = ""; isOpen && len(row) < rowBytesMax {
-				pending = row + " "
-				continue
-			}
-			if strings.HasPrefix(strings.TrimLeft(row, indent), "#") {
-				row, comment = "", row+comment
-			}
-			if !yield(line{number: number, row: row, comment: comment}) {
-				return
-			}
-		}
-		if pending != "" {
-			yield(line{number: number, row: pending, isOpen: true})
-		}
+// splitPair returns the non-empty cells of a row without a header. In "0-63,100 5" the space separates them, and in
+// "7, 3" the comma.
+func splitPair(line string) ([]string, error) {
+	if isComment(line) {
+		return nil, nil
 	}
+	line, _ = cutComment(line)
+	separator := ','
+	if i := strings.IndexAny(line, "\t;"); i >= 0 {
+		separator = rune(line[i])
+	} else if compact := spacedComma.ReplaceAllString(line, ","); len(strings.Fields(compact)) > 1 && !strings.Contains(compact, `",`) {
+		separator = ' '
+	}
+	cells, err := split(line, separator)
+	return slices.DeleteFunc(cells, func(cell string) bool { return cell == "" }), err
 }
 
-// rowBytesMax limits a row that spans several lines.
-const rowBytesMax = 4096
+// table is a table with a header.
+type table struct {
+	columns
+	separator rune
+	// headerLine is the number of the header's line, counted from 1.
+	headerLine int
+}
 
-// cutComment cuts a line at a # that begins a word outside quotation marks. It reports whether one of those is still
-// open.
-func cutComment(line string) (row, comment string, isOpen bool) {
-	for i, r := range line {
-		beginsWord := i == 0 || line[i-1] == ' '
-		if r == '"' {
-			isOpen = !isOpen
-		} else if r == '#' && beginsWord && !isOpen {
-			return line[:i], line[i:], false
+// readRows reads a table with a header.
+func (b *builder) readRows(t *table, lines []string) error {
+	// rows has the same lines, so that the reader's positions are those of the file. Only the rows are not empty.
+	rows := make([]string, len(lines))
+	for i, line := range lines {
+		switch isRow := t.isAssignment(line); {
+		case i+1 < t.headerLine && isRow && !isComment(line):
+			return fmt.Errorf("line %d: it is a row above the header: move the header to the top", i+1)
+		case i+1 <= t.headerLine:
+		case !isComment(line):
+			rows[i] = withSingleSpaces(line, t.separator)
+		case isRow && strings.HasPrefix(strings.TrimLeft(line, " "), "# "):
+			b.doubtfulLines = append(b.doubtfulLines, i+1)
+		case isRow:
+			return fmt.Errorf("line %d: %w", i+1, commentOrCell(line))
 		}
 	}
-	return line, "", isOpen
-}
-
-var (
-	// hint matches the first line with which Excel names its separator.
-	hint = regexp.MustCompile(`^"?sep=.?"?$`)
-	// sentence matches a row in words, such as "shard 7 to group 3".
-	sentence = regexp.MustCompile(`(?i)^ *(?:shards? +)?([-\d, ]+?) *(?:(?:to|->|:) +group|to|group) +(\d+) *$`)
-	// totalLabel matches the first cell of the row in which a spreadsheet adds up its columns.
-	totalLabel = regexp.MustCompile(`(?i)^((grand |sub)?totals?|sum):?$`)
-	// spacedComma matches a comma with the spaces around it.
-	spacedComma = regexp.MustCompile(` *, *`)
-	// formulaError matches a cell in which a spreadsheet reports a failed formula, such as #N/A or #REF!.
-	formulaError = regexp.MustCompile(`^(#(?:N/[AD]|NV|[\p{Lu}¡¿/0_]+[!?]))"?(?: *$| *[\t,;|]| +\d+ *$)`)
-)
-
-// readLine is like readRow, but makes sure that the line's comment hides neither an assignment nor a header.
-func (t *table) readLine(l line, isFirst bool) (shards, group string, err error) {
-	text := strings.TrimLeft(l.comment, indent)
-	if t.mayHideCells(l) {
-		return "", "", fmt.Errorf(`%.40q may be a comment or a cell: remove the # from a cell, or give a comment its own line that begins with "# "`, text)
+	r := newReader(strings.Join(rows, "\n"), t.separator)
+	for {
+		cells, err := r.Read()
+		if errors.Is(err, io.EOF) {
+			return nil
+		} else if parse, ok := errors.AsType[*csv.ParseError](err); ok {
+			return fmt.Errorf("line %d: %w", parse.StartLine, errQuote)
+		} else if err != nil {
+			return err
+		}
+		number, _ := r.FieldPos(0)
+		isQuoted := func(cell int) bool {
+			line, column := r.FieldPos(cell)
+			return strings.HasPrefix(rows[line-1][column-1:], `"`)
+		}
+		shards, group, err := t.readRow(trimAll(cells), isQuoted)
+		if err != nil {
+			return fmt.Errorf("line %d: %w", number, err)
+		}
+		if shards != "" {
+			if err := b.add(linePlace(number), shards, group); err != nil {
+				return err
+			}
+		}
 	}
-	shards, group, err = t.readRow(l.row, isFirst)
-	if err != nil || shards != "" || group != "" || l.comment == "" {
-		return shards, group, err
-	}
-	if cell := formulaError.FindStringSubmatch(text); cell != nil {
-		return "", "", fmt.Errorf("%.40q is the error of a formula in a spreadsheet: correct that cell", cell[1])
-	}
-	if t.header == nil && isFirst {
-		t.readCommentedHeader(strings.TrimLeft(text, "# "))
-	}
-	return "", "", nil
-}
-
-// mayHideCells reports whether the # of a line may belong to a cell of text, with the new group in a later cell.
-func (t *table) mayHideCells(l line) bool {
-	if t.header == nil || l.comment == "" {
-		return false
-	}
-	whole := l.row + l.comment
-	if strings.TrimSpace(l.row) == "" {
-		// A tab that separates cells is no indentation.
-		text := strings.TrimLeftFunc(whole, func(r rune) bool { return r == ' ' || (r == '\t' && t.separator != r) })
-		return !strings.HasPrefix(text, "# ") && t.isAssignment(whole)
-	}
-	visible, _ := split(l.row, t.separator)
-	cells, _ := split(whole, t.separator)
-	last := len(visible) - 1
-	if len(cells) <= len(visible) || last == max(t.header.shard, t.header.group) {
-		return false
-	}
-	hidesAssignment := last < t.header.group && t.isAssignment(whole)
-	return hidesAssignment || (last < t.header.lastWithGroup() && slices.ContainsFunc(cells[last+1:], groupCell.MatchString))
-}
-
-// isAssignment reports whether a line has shards and a group in the columns that the header names.
-func (t *table) isAssignment(line string) bool {
-	cells, err := split(line, t.separator)
-	if err != nil || len(cells) <= max(t.header.shard, t.header.group) {
-		return false
-	}
-	_, err = parseShards(cells[t.header.shard])
-	_, isGroup := parseNumber(cells[t.header.group])
-	return err == nil && isGroup
 }
 
 // readRow returns the shards and the group of a row. Both are empty if the row assigns nothing.
-func (t *table) readRow(row string, isFirst bool) (shards, group string, err error) {
-	if words := sentence.FindStringSubmatch(row); words != nil {
-		return words[1], words[2], nil
-	}
-	if strings.Trim(row, " \t,;|-:\"") == "" || hint.MatchString(row) {
-		return "", "", nil
-	}
-	if isFirst && t.header == nil && !hasDigit(row) {
-		*t, err = parseHeader(row) // The error says why this is no header.
+func (t *table) readRow(cells []string, isQuoted func(cell int) bool) (shards, group string, err error) {
+	cells, err = t.withoutComment(cells, isQuoted)
+	switch width := len(t.names); {
+	case err != nil, strings.Join(cells, "") == "":
 		return "", "", err
-	}
-	row = withoutArrows(row)
-	cells, err := split(row, cmp.Or(t.separator, separatorOf(row, false /* isHeader */)))
-	switch {
-	case err != nil:
-		return "", "", err
-	case t.header != nil:
-		return t.byHeader(cells)
-	}
-	cells = slices.DeleteFunc(cells, func(cell string) bool { return cell == "" })
-	if len(cells) != 2 {
-		return "", "", fmt.Errorf(`%.60q: want a shard and a group, or a first line that names the columns, such as "shard,group,note"`, row)
-	}
-	return cells[0], cells[1], nil
-}
-
-func hasDigit(text string) bool { return strings.ContainsAny(text, "0123456789") }
-
-func withoutArrows(row string) string {
-	return strings.ReplaceAll(strings.ReplaceAll(row, "->", ":"), "=>", ":")
-}
-
-func (t *table) byHeader(cells []string) (shards, group string, err error) {
-	width := len(t.header.names)
-	if len(cells) > width && strings.Join(cells[width:], "") != "" {
+	case len(cells) > width && strings.Join(cells[width:], "") != "":
 		return "", "", errors.New("it has more cells than the header: put a list of shards into quotation marks")
-	}
-	if t.separator == ' ' && t.header.hasCurrent && len(cells) < width {
+	case len(cells) < width && t.separator == ' ' && t.hasCurrent:
 		return "", "", errors.New("it lacks a cell, and spaces do not show which: write - in an empty cell")
 	}
-	if err := t.header.checkShort(cells); err != nil {
+	if err := t.checkShort(cells); err != nil {
 		return "", "", err
 	}
-	cells = append(cells, make([]string, width)...)
-	shards, group = cells[t.header.shard], cells[t.header.group]
+	cells = append(cells, make([]string, len(t.names))...)
+	shards, group = cells[t.shard], cells[t.group]
 	switch {
-	case (group == "" || group == "-") && t.header.hasCurrent:
-		return "", "", t.header.checkOthers(cells)
+	case (group == "" || group == "-") && t.hasCurrent:
+		return "", "", t.checkOthers(cells)
 	case shards == "" || group == "":
 		return "", "", errors.New("it lacks a shard or a group")
 	case totalLabel.MatchString(cells[0]):
 		return "", "", fmt.Errorf("%q seems to begin a row of sums: remove that row", cells[0])
 	}
-	return shards, group, t.header.checkOthers(cells)
+	return shards, group, t.checkOthers(cells)
 }
 
-// separatorOf guesses the separator of a row. In "0-63,100 5" it is the space, and in "7, 3" the comma.
-func separatorOf(row string, isHeader bool) rune {
-	row = strings.TrimSpace(row)
-	if i := strings.IndexAny(row, "\t;|:="); i >= 0 {
-		return rune(row[i])
+// withoutComment removes the comment at the end of a row. It refuses one that may be text, with the new group in a later
+// cell.
+func (t *table) withoutComment(cells []string, isQuoted func(cell int) bool) ([]string, error) {
+	for i, cell := range cells {
+		rest, hasComment := cutComment(cell)
+		switch {
+		case !hasComment || isQuoted(i):
+		case i < t.lastWithGroup() && i != max(t.shard, t.group) && slices.ContainsFunc(cells[i+1:], mayBeGroup):
+			return nil, commentOrCell(cell)
+		case rest == "" && t.separator == ' ':
+			return cells[:i], nil
+		default:
+			return append(cells[:i], rest), nil
+		}
 	}
-	compact := spacedDash.ReplaceAllString(spacedComma.ReplaceAllString(row, ","), "-")
-	if strings.Contains(row, ",") && (isHeader || strings.Contains(compact, `",`) || !strings.Contains(compact, " ")) {
-		return ','
-	}
-	return ' '
+	return cells, nil
 }
 
-// split returns the trimmed cells of a row, of which there is at least one.
-func split(row string, separator rune) ([]string, error) {
-	if separator == ' ' {
-		row = strings.Join(strings.Fields(spacedComma.ReplaceAllString(row, ",")), " ")
+func mayBeGroup(cell string) bool {
+	_, isNumber := parseNumber(cell)
+	return isNumber || groupCell.MatchString(cell)
+}
+
+func commentOrCell(text string) error {
+	return fmt.Errorf(`%.40q may have a comment or be a cell: remove the # from a cell, or give a comment its own line that begins with "# "`, text)
+}
+
+// isAssignment reports whether a line has shards and a group in the columns that the header names.
+func (t *table) isAssignment(line string) bool {
+	cells, _ := split(line, t.separator)
+	if len(cells) <= max(t.shard, t.group) {
+		return false
 	}
-	r := csv.NewReader(strings.NewReader(row))
-	r.Comma, r.LazyQuotes, r.TrimLeadingSpace = separator, true, separator != '\t'
-	cells, err := r.Read()
-	if err != nil {
-		return nil, fmt.Errorf("%.60q cannot be split into cells", row)
+	_, isGroup := parseNumber(cells[t.group])
+	return isGroup && isShards(cells[t.shard])
+}
+
+func isShards(text string) bool {
+	_, err := parseShards(text)
+	return err == nil
+}
+
+// isComment reports whether a whole line is a comment. A spreadsheet may have put it into quotation marks.
+func isComment(line string) bool { return strings.HasPrefix(strings.TrimLeft(line, " \t\""), "#") }
+
+func cutComment(text string) (rest string, found bool) {
+	if at := commentMark.FindStringIndex(text); at != nil {
+		return strings.TrimSpace(text[:at[0]]), true
 	}
+	return text, false
+}
+
+// withSingleSpaces prepares a line for a CSV reader. If spaces separate its cells, it leaves one between them, and none in
+// a list of shards.
+func withSingleSpaces(line string, separator rune) string {
+	if separator != ' ' {
+		return strings.TrimRight(line, " ")
+	}
+	return strings.Join(strings.Fields(spacedComma.ReplaceAllString(line, ",")), " ")
+}
+
+func newReader(text string, separator rune) *csv.Reader {
+	r := csv.NewReader(strings.NewReader(text))
+	r.Comma, r.FieldsPerRecord, r.TrimLeadingSpace = separator, -1, separator != '\t'
+	return r
+}
+
+// split returns the cells of one line.
+func split(line string, separator rune) ([]string, error) {
+	cells, err := newReader(withSingleSpaces(line, separator), separator).Read()
+	if err != nil && !errors.Is(err, io.EOF) {
+		return nil, errQuote
+	}
+	return trimAll(cells), nil
+}
+
+func trimAll(cells []string) []string {
 	for i := range cells {
 		cells[i] = strings.TrimSpace(cells[i])
 	}
-	return cells, nil
+	return cells
 }

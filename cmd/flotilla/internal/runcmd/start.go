@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/devcluster"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/serve"
+	"github.com/flotilla-kv/flotilla/internal/base/secretfile"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/network/hosts"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
@@ -257,7 +258,7 @@ func readKey(file string) ([]byte, error) {
 	if err != nil {
 		return nil, textfile.FlagErrorf("--gossip-key-file", ": %w", err)
 	}
-	secret := textfile.NewSecret(content)
+	secret := secretfile.New(content)
 	for _, key := range []string{secret.Exact, secret.Typed, string(content)} { // A random key may happen to end with a newline.
 		if n := len(key); n == 16 || n == 24 || n == 32 {
 			return []byte(key), nil

@@ -56,7 +56,7 @@ func TestGossipKeyFiles(t *testing.T) {
 		return string(key), err
 	}
 	const key = "0123456789abcdef01234567"
-	for format, content := range saved.Variants(key + "\n") {
+	for format, content := range saved.SecretVariants(key + "\n") {
 		if got, err := read(content); got != key || err != nil {
 			t.Errorf("%s: got %q, %v; want %q", format, got, err, key)
 		}

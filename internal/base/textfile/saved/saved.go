@@ -17,12 +17,18 @@ func Variants(text string) map[string][]byte {
 		"Notepad":                    []byte("\ufeff" + windows),
 		"PowerShell":                 UTF16(binary.LittleEndian, "\ufeff"+windows),
 		"UTF-16, big-endian":         UTF16(binary.BigEndian, "\ufeff"+text),
-		"UTF-16 without a mark":      UTF16(binary.LittleEndian, windows),
-		"big-endian without a mark":  UTF16(binary.BigEndian, text),
 		"a spreadsheet on a Mac":     []byte(strings.ReplaceAll(text, "\n", "\r")),
 		"with a blank at the end":    []byte(strings.TrimSuffix(text, "\n") + " "),
 		"with empty lines at an end": []byte(text + "\r\n \r\n"),
 	}
+}
+
+// SecretVariants is like [Variants], but adds the forms that are accepted only for keys and passwords.
+func SecretVariants(text string) map[string][]byte {
+	variants := Variants(text)
+	variants["UTF-16 without a mark"] = UTF16(binary.LittleEndian, string(variants["Windows"]))
+	variants["big-endian without a mark"] = UTF16(binary.BigEndian, text)
+	return variants
 }
 
 // UTF16 encodes text.

@@ -1,7 +1,6 @@
-package textfile
+package secretfile
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 	"unicode"
@@ -19,20 +18,16 @@ type Secret struct {
 	Oddities []string
 }
 
-// NewSecret finds the secret in the content of a file.
-func NewSecret(content []byte) Secret {
+// New finds the secret in the content of a file.
+func New(content []byte) Secret {
 	exact := strings.TrimRight(string(content), "\r\n")
 	s := Secret{Exact: exact, Typed: exact}
-	text, err := Decode(content)
+	text, err := decode(content)
 	if err == nil && strings.ContainsFunc(text, isBinary) {
-		err = ErrNotText
+		err = errNotText
 	}
-	switch {
-	case errors.Is(err, ErrRTF):
-		s.Oddities = []string{"is an RTF document"}
-		return s
-	case err != nil:
-		s.Oddities = []string{"is not UTF-8 text"}
+	if err != nil {
+		s.Oddities = []string{err.Error()}
 		return s
 	}
 	s.Typed = strings.TrimSpace(text)
