@@ -3,7 +3,6 @@ package node
 import (
 	"math"
 
-	"github.com/flotilla-kv/flotilla/internal/flow/pace"
 	"github.com/flotilla-kv/flotilla/node/internal/assignments"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -72,7 +71,7 @@ func (n *Node) setCopyRates(minRate, maxRate int64) {
 		snapshotRate = maxRate
 		minRate = min(minRate, maxRate)
 	}
-	pace.CopiesOf(n.pacer).SetMinRate(minRate)
+	n.pacer.SetMinRate(minRate)
 	n.transport.SetSnapshotRate(int(min(snapshotRate, math.MaxInt)))
 	n.kv.SetCopyRate(maxRate)
 }

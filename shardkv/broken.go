@@ -10,6 +10,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/flow/pace"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -49,7 +50,7 @@ func (v ValueChecks) Check(ctx context.Context, id raft.GroupID, keys statestore
 	if err != nil {
 		return nil, nil, err
 	}
-	checker.OnRead = v.server.options.Pacer.NewScan(ctx).Read
+	checker.OnRead = v.server.options.Pacer.NewScan(ctx, pace.NotACopy).Read
 	next, err = checker.Check(ctx, keys, checkWorkBytes)
 	g.broken.suspect(checker.Broken...)
 	return checker.Broken, next, err

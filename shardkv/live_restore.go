@@ -91,7 +91,7 @@ func (l *liveRestore) InsertKeys(ctx context.Context, q *flotillav1.InsertKeysRe
 
 // spend holds a response back until the pace of background work allows the next request.
 func (l *liveRestore) spend(ctx context.Context, cost pace.Cost, followers ...raft.NodeID) error {
-	return grpcstatus.FromContextError(l.backups.server.options.Pacer.Spend(ctx, cost, followers...)).Err()
+	return grpcstatus.FromContextError(l.backups.server.options.Pacer.Spend(ctx, pace.NotACopy, cost, followers...)).Err()
 }
 
 // insertResponse returns a result for each part of a request. isDropped marks the parts that the command has not had.

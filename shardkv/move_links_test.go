@@ -91,7 +91,7 @@ func TestTheSourceReadsNoMoreAtOnceThanItsPaceAllows(t *testing.T) {
 		m.pacer.NoteRequest()
 		began := time.Now()
 		for range 2 {
-			_ = m.pacer.Spend(t.Context(), pace.Stream(m.limitBurst(scan, bytes)))
+			_ = m.pacer.Spend(t.Context(), pace.NotACopy, pace.Stream(m.limitBurst(scan, bytes)))
 		}
 		if took := time.Since(began); took == 0 || took > time.Second/2 {
 			t.Errorf("the second response has waited for %v, want up to half a second", took)

@@ -19,7 +19,7 @@ func TestTheMinimumRateYieldsToCompactions(t *testing.T) {
 				followers: func(raft.GroupID) []raft.NodeID { return nil },
 				writeRate: func() int64 { return writeRate },
 			}
-			pace.CopiesOf(m.pacer).SetMinRate(minRate)
+			m.pacer.SetMinRate(minRate)
 			m.pacer.NoteRequest()
 			if rate, isBelow := m.rate(2), m.isBelowMinRate(); (rate == minRate) != wantHurried || isBelow != wantHurried {
 				t.Errorf("write rate %d: the rate is %d, below the minimum: %t; want hurried: %t", writeRate, rate, isBelow, wantHurried)

@@ -49,7 +49,7 @@ func (m movePace) isPacedRequest(q *flotillav1.PullRequest) bool {
 // limitBurst returns how many of the given bytes a source may read at once: what its pace allows in half a second. The
 // next response waits for that long, and must still arrive before its request times out.
 func (m movePace) limitBurst(q *flotillav1.PullRequest, bytes int) int {
-	if limit := pace.CopiesOf(m.pacer).Limit(pace.SendingShard); limit > 0 && m.isPacedRequest(q) {
+	if limit := m.pacer.Limit(pace.SendingShard); limit > 0 && m.isPacedRequest(q) {
 		return int(min(int64(bytes), int64(limit)/int64(pace.Stream(1))/2))
 	}
 	return bytes
@@ -60,12 +60,12 @@ func (m movePace) rate(id raft.GroupID) int64 {
 	if m.pacer == nil {
 		return 0
 	}
-	return int64(pace.CopiesOf(m.pacer).Limit(m.storingStage(), m.followers(id)...)) / int64(pace.Write(1))
+	return int64(m.pacer.Limit(m.storingStage(), m.followers(id)...)) / int64(pace.Write(1))
 }
 
 // isBelowMinRate reports whether the node stores shards more slowly than the setting copy-min-rate asks.
 func (m movePace) isBelowMinRate() bool {
-	return pace.CopiesOf(m.pacer).IsBelowMinRate(m.storingStage())
+	return m.pacer.IsBelowMinRate(m.storingStage())
 }
 
 // fixedCost returns moveCost for the first page of a move, and otherwise 0.
@@ -80,7 +80,7 @@ func fixedCost(q *flotillav1.PullRequest) pace.Cost {
 // whether clients wait for the page.
 func (m movePace) beforeSending(ctx context.Context, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 	if m.isPaced(q, r) && !r.GetFrozen() {
-		_ = pace.CopiesOf(m.pacer).Spend(ctx, pace.SendingShard, pace.Stream(moves.ResponseBytes(r))+fixedCost(q))
+		_ = m.pacer.Spend(ctx, pace.SendingShard, pace.Stream(moves.ResponseBytes(r))+fixedCost(q))
 	}
 }
 
@@ -89,9 +89,9 @@ func (m movePace) afterReceiving(ctx context.Context, q *flotillav1.PullRequest,
 	switch {
 	case !m.isPaced(q, r):
 	case !r.GetFrozen():
-		_ = pace.CopiesOf(m.pacer).Spend(ctx, m.storingStage(), pace.Write(moves.ResponseBytes(r))+fixedCost(q), m.followers(raft.GroupID(q.GetToGroup()))...)
+		_ = m.pacer.Spend(ctx, m.storingStage(), pace.Write(moves.ResponseBytes(r))+fixedCost(q), m.followers(raft.GroupID(q.GetToGroup()))...)
 	case m.isServed(q): // The page is only compared with the stored copy.
-		_ = pace.CopiesOf(m.pacer).Spend(ctx, pace.Checking, pace.Stream(moves.ResponseBytes(r)))
+		_ = m.pacer.Spend(ctx, pace.Checking, pace.Stream(moves.ResponseBytes(r)))
 	}
 }
 

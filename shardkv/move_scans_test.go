@@ -140,7 +140,7 @@ func TestASlowScanIsNotStalled(t *testing.T) {
 		began, q := time.Now(), m.beginExport()
 		for kind := flotillav1.Ballot_KIND_PENDING; kind != flotillav1.Ballot_KIND_DIGEST; {
 			pacer.NoteRequest()
-			_ = pacer.Spend(m.Context(), pace.Cost(8*pace.Floor)) // Other work makes the scan wait.
+			_ = pacer.Spend(m.Context(), pace.NotACopy, pace.Cost(8*pace.Floor)) // Other work makes the scan wait.
 			if kind = m.ballotOf(1, q).GetBallot().GetKind(); kind == flotillav1.Ballot_KIND_UNSPECIFIED {
 				t.Fatalf("the voter abstains after %v", time.Since(began))
 			}

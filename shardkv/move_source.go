@@ -343,7 +343,7 @@ func (s *Server) runDigestScan(g *group, scan *machine.DigestScan) {
 		}
 		stop := context.AfterFunc(s.ctx, scan.Stop)
 		defer stop()
-		paced := pace.CopiesOf(s.options.Pacer).NewScan(s.ctx)
+		paced := s.options.Pacer.NewScan(s.ctx, pace.Checking)
 		paced.IsUrgent = func() bool { return isUrgent() || s.options.lacksDiskSpace() }
 		if err := scan.Run(paced.Read); err != nil {
 			s.logger.Error("cannot compute the digest of a moving shard; the move will try again", "shard", scan.Shard, "error", err)

@@ -27,7 +27,7 @@ func (v verifier) comparePage(page *moves.Page) {
 // checkDigest carries out moves.Action.CheckDigest.
 func (v verifier) checkDigest() {
 	s := v.group.server
-	paced := pace.CopiesOf(s.options.Pacer).NewScan(s.ctx)
+	paced := s.options.Pacer.NewScan(s.ctx, pace.Checking)
 	paced.IsUrgent = func() bool {
 		status, _ := v.group.machine.currentMoves().FindImport(v.id.Shard)
 		return status.Import.IsAwaited || s.options.lacksDiskSpace()

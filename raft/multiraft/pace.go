@@ -40,7 +40,7 @@ func (rs *readers) pacedPieceBytes() int64 {
 			others = append(others, s.Member.Node)
 		}
 	}
-	limit := int64(h.opts.Pacer.Limit(others...))
+	limit := int64(h.opts.Pacer.Limit(pace.NotACopy, others...))
 	if limit == 0 {
 		return h.opts.Limits.CompareBytes
 	}
@@ -52,7 +52,7 @@ func newPieceScan(ctx context.Context, o *Options, req transport.PieceRequest) *
 	if !req.Paced || o.Pacer == nil {
 		return new(pace.Scan)
 	}
-	scan, deadline := o.Pacer.NewScan(ctx), o.Clock().Add(piecePausesMax)
+	scan, deadline := o.Pacer.NewScan(ctx, pace.NotACopy), o.Clock().Add(piecePausesMax)
 	scan.IsUrgent = func() bool { return o.Clock().After(deadline) }
 	return scan
 }
@@ -89,10 +89,10 @@ func (req *sendRequest) isPaced() (isPaced bool) {
 func (req *sendRequest) compare(ctx context.Context, keys statestore.KeyRange) repair.Comparison {
 	r, pacer := req.r, req.r.worker.h.opts.Pacer
 	isPaced, voters := req.isPaced(), *r.voters.Load()
-	isHurried := isPaced && pace.CopiesOf(pacer).IsRaised(pace.Checking, voters...)
+	isHurried := isPaced && pacer.IsRaised(pace.Checking, voters...)
 	c, basis := r.compare(ctx, keys, repair.WitnessGrace, 0 /* trust no node */, isPaced && !isHurried)
 	if isHurried {
-		_ = pace.CopiesOf(pacer).Spend(ctx, pace.Checking, pace.Cost(c.Bytes)) // The caller notices by itself that ctx has ended.
+		_ = pacer.Spend(ctx, pace.Checking, pace.Cost(c.Bytes)) // The caller notices by itself that ctx has ended.
 	}
 	return basis
 }
@@ -134,7 +134,7 @@ func (p *transferPace) spend(ctx context.Context, chunkBytes int, sentBytes int6
 	if !p.mayPause {
 		return nil
 	}
-	return pace.CopiesOf(h.opts.Pacer).Spend(ctx, pace.SendingReplica, pace.Stream(chunkBytes), p.request.to.Node)
+	return h.opts.Pacer.Spend(ctx, pace.SendingReplica, pace.Stream(chunkBytes), p.request.to.Node)
 }
 
 // hasRoom reports whether the sender can afford what the transfer keeps on its disk: the log behind the snapshot, and the

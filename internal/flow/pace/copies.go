@@ -1,10 +1,8 @@
 package pace
 
 import (
-	"context"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -60,62 +58,33 @@ func (f *copyFloors) spend(now time.Time, stage Stage, cost Cost) time.Duration 
 	return max(wait, 0)
 }
 
-// Copies paces the copies of shards and replicas. It is apart from Pacer, whose methods are part of the public API.
-type Copies struct{ pacer *Pacer }
-
-// CopiesOf returns the view of a pacer for copies. If p is nil, nothing is paced, and SetMinRate must not be called.
-func CopiesOf(p *Pacer) Copies { return Copies{pacer: p} }
-
 // SetMinRate sets the bytes a second below which copies do not pause, including running ones. 0 means that only
-// Floor applies.
-func (c Copies) SetMinRate(bytesPerSecond int64) {
-	c.pacer.mu.Lock()
-	defer c.pacer.mu.Unlock()
-	if bytesPerSecond = min(max(bytesPerSecond, 0), int64(rateMax)); bytesPerSecond != c.pacer.budget.floors.bytesPerSecond {
-		c.pacer.budget.floors = copyFloors{bytesPerSecond: bytesPerSecond}
+// Floor applies. p must not be nil.
+func (p *Pacer) SetMinRate(bytesPerSecond int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if bytesPerSecond = min(max(bytesPerSecond, 0), int64(rateMax)); bytesPerSecond != p.budget.floors.bytesPerSecond {
+		p.budget.floors = copyFloors{bytesPerSecond: bytesPerSecond}
 	}
-}
-
-// Spend is Pacer.Spend for a step of a copy.
-func (c Copies) Spend(ctx context.Context, stage Stage, cost Cost, others ...raft.NodeID) error {
-	return tick.Sleep(ctx, c.pacer.book(stage, cost, others))
-}
-
-// NewScan is Pacer.NewScan for the stage Checking of a copy.
-func (c Copies) NewScan(ctx context.Context) *Scan {
-	return &Scan{pacer: c.pacer, ctx: ctx, stage: Checking}
-}
-
-// Limit is Pacer.Limit for a stage of copies.
-func (c Copies) Limit(stage Stage, others ...raft.NodeID) Rate {
-	if c.pacer == nil {
-		return 0
-	}
-	now := c.pacer.lock()
-	defer c.pacer.mu.Unlock()
-	if limit := c.pacer.budget.lowestLimit(now, others); limit > 0 {
-		return max(limit, c.pacer.budget.floors.rate(stage))
-	}
-	return 0
 }
 
 // IsRaised reports whether the rate of SetMinRate lets a stage of copies run faster than other work.
-func (c Copies) IsRaised(stage Stage, others ...raft.NodeID) bool {
-	if c.pacer == nil {
+func (p *Pacer) IsRaised(stage Stage, others ...raft.NodeID) bool {
+	if p == nil {
 		return false
 	}
-	now := c.pacer.lock()
-	defer c.pacer.mu.Unlock()
-	limit := c.pacer.budget.lowestLimit(now, others)
-	return limit > 0 && c.pacer.budget.floors.rate(stage) > limit
+	now := p.lock()
+	defer p.mu.Unlock()
+	limit := p.budget.lowestLimit(now, others)
+	return limit > 0 && p.budget.floors.rate(stage) > limit
 }
 
 // IsBelowMinRate reports whether a stage of copies has recently been slower than the rate of SetMinRate.
-func (c Copies) IsBelowMinRate(stage Stage) bool {
-	if c.pacer == nil {
+func (p *Pacer) IsBelowMinRate(stage Stage) bool {
+	if p == nil {
 		return false
 	}
-	now := c.pacer.lock()
-	defer c.pacer.mu.Unlock()
-	return c.pacer.budget.floors.rate(stage) > 0 && c.pacer.budget.floors.freeAt[stage].Before(now)
+	now := p.lock()
+	defer p.mu.Unlock()
+	return p.budget.floors.rate(stage) > 0 && p.budget.floors.freeAt[stage].Before(now)
 }

@@ -19,7 +19,7 @@
 //
 // # A minimum rate for copies
 //
-// An operator may give copies a higher floor; see [Copies.SetMinRate]. A step of a copy then goes on when the budget
+// An operator may give copies a higher floor; see [Pacer.SetMinRate]. A step of a copy then goes on when the budget
 // or the floor of its [Stage] allows it, whichever is sooner. Other work keeps its part of the budget.
 //
 // # Work for other nodes
@@ -27,7 +27,7 @@
 // A follower cannot delay the entries of a move, because the writes of clients are in the same log. So its leader waits
 // in its place. Nodes exchange a [Signal] with their pings. It says whether the sender has clients, how much work it
 // causes at the receiver, and how much it accepts from the receiver. A node divides its rate among those that cause work
-// on it, including itself. A node of release 0.5.0 reports no limit, so nobody waits for it.
+// on it, including itself.
 //
 // # Cost when idle
 //

@@ -53,11 +53,11 @@ func (p *Pacer) lock() time.Time {
 //
 // If the step causes the same work on other nodes, such as a group's followers, Spend waits for their budgets too. It
 // waits for 2 s at most, and returns the error of ctx if that has ended.
-func (p *Pacer) Spend(ctx context.Context, cost Cost, others ...raft.NodeID) error {
-	return CopiesOf(p).Spend(ctx, NotACopy, cost, others...)
+func (p *Pacer) Spend(ctx context.Context, stage Stage, cost Cost, others ...raft.NodeID) error {
+	return tick.Sleep(ctx, p.book(stage, cost, others))
 }
 
-// book is Copies.Spend, but returns the wait.
+// book is Spend, but returns the wait.
 func (p *Pacer) book(stage Stage, cost Cost, others []raft.NodeID) time.Duration {
 	if p == nil || cost <= 0 {
 		return 0
@@ -77,8 +77,18 @@ func (p *Pacer) activateLocked() {
 	}
 }
 
-// Limit returns the rate at which work on this node and on some others may run now.
-func (p *Pacer) Limit(others ...raft.NodeID) Rate { return CopiesOf(p).Limit(NotACopy, others...) }
+// Limit returns the rate at which the work of a stage may run now, on this node and on some others. 0 means unlimited.
+func (p *Pacer) Limit(stage Stage, others ...raft.NodeID) Rate {
+	if p == nil {
+		return 0
+	}
+	now := p.lock()
+	defer p.mu.Unlock()
+	if limit := p.budget.lowestLimit(now, others); limit > 0 {
+		return max(limit, p.budget.floors.rate(stage))
+	}
+	return 0
+}
 
 // NoteRequest records that the node works for a client. It is cheap enough for every request.
 func (p *Pacer) NoteRequest() {
@@ -161,7 +171,7 @@ func (p *Pacer) Run(ctx context.Context) {
 func (p *Pacer) measure(ctx context.Context) sample {
 	began := time.Now()
 	interval := probeInterval
-	if p.Limit() == 0 {
+	if p.Limit(NotACopy) == 0 {
 		interval = stepInterval
 	}
 	var delays []time.Duration

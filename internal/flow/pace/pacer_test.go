@@ -35,7 +35,7 @@ func timeOfScan(s *Scan, megabytes int, onRecord func()) time.Duration {
 func TestBriefWaitsDoNotCountAsSlowed(t *testing.T) {
 	withPacer(t, func(ctx context.Context, t *testing.T, p *Pacer) {
 		for range 100 {
-			timeOfScan(p.NewScan(ctx), 2, p.NoteRequest)
+			timeOfScan(p.NewScan(ctx, NotACopy), 2, p.NoteRequest)
 			if s := p.Stats(); s.IsSlowed {
 				t.Fatalf("the stats are %+v", s)
 			}
@@ -49,14 +49,14 @@ func TestBriefWaitsDoNotCountAsSlowed(t *testing.T) {
 
 func TestAScanPausesOnlyForClients(t *testing.T) {
 	withPacer(t, func(ctx context.Context, t *testing.T, p *Pacer) {
-		if took := timeOfScan(p.NewScan(ctx), 64, func() {}); took != 0 || p.Stats().IsSlowed {
+		if took := timeOfScan(p.NewScan(ctx, NotACopy), 64, func() {}); took != 0 || p.Stats().IsSlowed {
 			t.Errorf("without clients the scan takes %v", took)
 		}
-		took := timeOfScan(p.NewScan(ctx), 64, p.NoteRequest)
+		took := timeOfScan(p.NewScan(ctx, NotACopy), 64, p.NoteRequest)
 		if s := p.Stats(); took < time.Second/4 || took > time.Second/2 || !s.IsSlowed || s.Waited != took {
 			t.Errorf("with clients the scan takes %v, and the stats are %+v", took, s)
 		}
-		urgent := p.NewScan(ctx)
+		urgent := p.NewScan(ctx, NotACopy)
 		urgent.IsUrgent = func() bool { return true }
 		if took := timeOfScan(urgent, 64, p.NoteRequest); took != 0 {
 			t.Errorf("an urgent scan takes %v", took)
@@ -67,12 +67,12 @@ func TestAScanPausesOnlyForClients(t *testing.T) {
 func TestSlowSyncsBringTheRateToTheFloor(t *testing.T) {
 	withPacer(t, func(ctx context.Context, t *testing.T, p *Pacer) {
 		p.NoteSync(time.Millisecond)
-		_ = p.Spend(ctx, 1)
-		timeOfScan(p.NewScan(ctx), 48, func() {
+		_ = p.Spend(ctx, NotACopy, 1)
+		timeOfScan(p.NewScan(ctx, NotACopy), 48, func() {
 			p.NoteRequest()
 			p.NoteSync(time.Second)
 		})
-		if got := p.Limit(); got != Floor {
+		if got := p.Limit(NotACopy); got != Floor {
 			t.Errorf("the limit is %d, want %d", got, Floor)
 		}
 	})
@@ -93,7 +93,7 @@ func TestThePacerRestsWithoutWork(t *testing.T) {
 		if p.Hear(2, Signal{Load: Floor}); !isActive() {
 			t.Error("the work of a peer does not start the timer")
 		}
-		_ = p.Spend(ctx, 1<<30, 2)
+		_ = p.Spend(ctx, NotACopy, 1<<30, 2)
 		if time.Sleep(5 * time.Second); isActive() {
 			t.Error("the timer still runs after the work")
 		}
@@ -106,14 +106,14 @@ func TestNoPeerStopsTheWork(t *testing.T) {
 			began := time.Now()
 			for range 3 {
 				p.Hear(2, Signal{HasClients: true, Load: limit, Limit: limit})
-				_ = p.Spend(ctx, 1<<40, 2)
+				_ = p.Spend(ctx, NotACopy, 1<<40, 2)
 			}
 			if took := time.Since(began); took > 3*waitMax {
 				t.Errorf("with the limit %d, three steps take %v", limit, took)
 			}
 		}
 		p.Hear(2, Signal{Limit: 1})
-		if time.Sleep(2 * signalLife); p.Limit(2) != 0 {
+		if time.Sleep(2 * signalLife); p.Limit(NotACopy, 2) != 0 {
 			t.Error("a silent peer still has a limit")
 		}
 	})

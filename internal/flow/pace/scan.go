@@ -26,7 +26,9 @@ type Scan struct {
 }
 
 // NewScan returns a Scan whose pauses end with ctx.
-func (p *Pacer) NewScan(ctx context.Context) *Scan { return &Scan{pacer: p, ctx: ctx} }
+func (p *Pacer) NewScan(ctx context.Context, stage Stage) *Scan {
+	return &Scan{pacer: p, ctx: ctx, stage: stage}
+}
 
 // Read counts a record with the given size of key and value, and may pause. It is cheap enough for every record.
 func (s *Scan) Read(bytes int) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
+	"github.com/flotilla-kv/flotilla/internal/flow/pace"
 )
 
 const (
@@ -146,7 +147,7 @@ func (c *Checker) pause(ctx context.Context, elapsed time.Duration, bytesRead in
 	case elapsed >= allotted:
 		return ctx.Err()
 	case c.options.Pacer != nil:
-		return c.options.Pacer.Spend(ctx, stepBytes)
+		return c.options.Pacer.Spend(ctx, pace.NotACopy, stepBytes)
 	}
 	return tick.Sleep(ctx, min(time.Duration(bytesRead)*(time.Second/bytesPerSecond), allotted)-elapsed)
 }

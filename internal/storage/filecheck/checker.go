@@ -143,7 +143,7 @@ func (c *Checker) Check(ctx context.Context, group raft.GroupID, progress func(d
 	for _, f := range files {
 		finding, err := c.check(ctx, f, func(bytesRead int64) error {
 			progress(pass.Bytes+min(bytesRead, f.Bytes), total)
-			return c.options.Pacer.Spend(ctx, stepBytes)
+			return c.options.Pacer.Spend(ctx, pace.NotACopy, stepBytes)
 		})
 		if err != nil {
 			return pass, err

@@ -110,7 +110,7 @@ func (g *group) sample(o Options, asked *flotillav1.UsageShards, ranges []nameRa
 	end := time.Now().Add(duration)
 	pauses, cancel := context.WithDeadline(g.meter.ctx, end)
 	defer cancel()
-	g.meter.scan = o.Pacer.NewScan(pauses)
+	g.meter.scan = o.Pacer.NewScan(pauses, pace.NotACopy)
 	withPages := slices.DeleteFunc(slices.Clone(copies), func(c *shardCopy) bool { return !c.hasHadPages })
 	pages := pass{group: g, selection: selection{withPages, pageRanges(ranges)}, byPages: true}
 	if err := pages.run(cost, duration/2); err != nil {
