@@ -153,12 +153,6 @@
 // If the handler implements Checkpoints, peers can read its replicas at one index, to compare and repair them. These
 // are unary calls on the connection for snapshots. Each has an envelope, which is checked like that of a stream.
 //
-// # In memory
-//
-// [Memory] is a network for simulations. Its nodes have the main methods of a Transport. It has no sockets,
-// goroutines or clock of its own, and can inject faults for each direction between two nodes. It shares the codec
-// and the liveness rules with the real transport.
-//
 // # Why Start takes the identity
 //
 // Start, not New, takes the identity (cluster, node, boot number). A gRPC server needs its services
