@@ -15,9 +15,8 @@ type links struct {
 	campaignsLast atomic.Bool
 }
 
-// RecordRoundTrip is called by the transport for each ping that a peer confirms.
-func (h hostAndConns) RecordRoundTrip(peer raft.NodeID, roundTrip time.Duration) {
-	h.links.meter.Record(time.Now(), peer, roundTrip)
+func (l *links) recordRoundTrip(peer raft.NodeID, roundTrip time.Duration) {
+	l.meter.Record(time.Now(), peer, roundTrip)
 }
 
 // Links returns the figures for the node's reports and metrics.

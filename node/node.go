@@ -257,6 +257,7 @@ func (n *Node) openNetwork(identity logstore.Identity, files openfiles.Shares) (
 		Limits:      limits,
 		ReuseChunks: true,
 		Pacer:       n.pacer,
+		OnRoundTrip: n.links.recordRoundTrip,
 		OnTwin:      func(err error) { n.fail(fmt.Errorf("data dir %s: %w", n.options.DataDir, err)) },
 
 		IsSnapshotHeld: func(key raft.ReplicaKey) bool { return n.view.IsReplicaHeld(key) },

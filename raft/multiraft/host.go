@@ -36,6 +36,7 @@ type LogEntries interface {
 	Reader(id raft.ReplicaKey) raft.LogReader
 	Append(writes []logstore.Write, done func(error))
 	Compact(id raft.ReplicaKey, through raft.Index)
+	CompactKeeping(id raft.ReplicaKey, through raft.Index, m raft.Membership)
 	Sizes() map[raft.ReplicaKey]int64
 }
 

@@ -277,20 +277,11 @@ func (t *trimmer) compactAll(compactions []compaction) {
 	}
 }
 
-// membershipKeeper is implemented by both stores of package logstore.
-type membershipKeeper interface {
-	CompactKeeping(raft.ReplicaKey, raft.Index, raft.Membership)
-}
-
 // compact compacts a log and stores the applied membership with it. The replica needs this copy for elections if the
 // one in the state store becomes unreadable. The membership may be newer than c.through, in which case the log still
 // has its entry.
 func (t *trimmer) compact(c compaction, membership raft.Membership) {
-	if log, ok := t.h.opts.Log.(membershipKeeper); ok {
-		log.CompactKeeping(c.key, c.through, membership)
-	} else {
-		t.h.opts.Log.Compact(c.key, c.through)
-	}
+	t.h.opts.Log.CompactKeeping(c.key, c.through, membership)
 }
 
 // firstPinned returns the first entry that a follower needs after a snapshot that it is receiving or has just received.

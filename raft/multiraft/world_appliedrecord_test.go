@@ -69,13 +69,18 @@ func TestASurvivorWithoutItsAppliedRecordIgnoresLostReplicas(t *testing.T) {
 	}
 }
 
-// Earlier releases store no membership when they compact a log. A replica that also loses its applied record then knows
-// no members, and must not vote.
+// logWithoutMemberships keeps no membership at a compaction, like the logs that early releases have stored.
+type logWithoutMemberships struct{ Log }
+
+func (l logWithoutMemberships) CompactKeeping(id raft.ReplicaKey, through raft.Index, _ raft.Membership) {
+	l.Compact(id, through)
+}
+
+// A replica whose log has no membership, and that loses its applied record, knows no members, and must not vote.
 func TestAReplicaThatKnowsNoMembersDoesNotVote(t *testing.T) {
 	w := newDamageWorld(t, func(o *Options) {
 		o.Limits.FollowerKeepBytes = 1
-		// The wrapper hides the method CompactKeeping, so that compactions store no membership.
-		o.Log = struct{ Log }{o.Log}
+		o.Log = logWithoutMemberships{o.Log}
 	})
 	w.group(3, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(3, "a")

@@ -91,14 +91,10 @@ func (s *checkpointService) handle(ctx context.Context, e *flotillav1.Envelope, 
 	if _, err := s.t.admit(e); err != nil {
 		return err
 	}
-	handler, ok := s.t.handler.(Checkpoints)
-	if !ok {
-		return status.Error(codes.Unimplemented, "this node keeps no checkpoints")
-	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.t.ctx, cancel)()
-	if err := call(ctx, handler); err != nil {
+	if err := call(ctx, s.t.handler); err != nil {
 		return status.Error(codes.Aborted, err.Error())
 	}
 	return nil

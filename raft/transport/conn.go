@@ -356,7 +356,7 @@ func (pc *peerConn) sendPings(<-chan struct{}) error {
 			return out.end()
 		}
 		state := pc.p.state()
-		if !isStuck(pc.t.handler) {
+		if pc.t.handler.Stuck() == "" {
 			var next ping
 			next, state = pc.p.nextPing(pc.t.opts.Clock(), pc.t.opts.Wall())
 			next.leaving = pc.t.leaving.Load()

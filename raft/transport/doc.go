@@ -117,7 +117,7 @@
 // others are busy, the timer does not fire. Marking can take longer than
 // SuspectAfter.
 //
-// A node whose handler makes no progress (see ProgressHandler) sends no pings,
+// A node whose handler makes no progress (see Handler.Stuck) sends no pings,
 // so that the others consider it down. After a process has been paused, it
 // waits for SuspectAfter before it marks any peer as down, because it has not
 // yet read their pings.
@@ -150,8 +150,8 @@
 //
 // # Checkpoints
 //
-// If the handler implements Checkpoints, peers can read its replicas at one index, to compare and repair them. These
-// are unary calls on the connection for snapshots. Each has an envelope, which is checked like that of a stream.
+// Peers can read the handler's replicas at one index, to compare and repair them; see [Checkpoints]. These are unary
+// calls on the connection for snapshots. Each has an envelope, which is checked like that of a stream.
 //
 // # Why Start takes the identity
 //

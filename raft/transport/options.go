@@ -73,6 +73,8 @@ type Options struct {
 	// ReuseChunks makes a chunk of an incoming snapshot valid only until the handler asks for the next chunk or
 	// returns. Set it if the handler keeps no chunks: it saves an allocation for each.
 	ReuseChunks bool
+	// OnRoundTrip, if set, receives the round-trip time of each ping that a peer confirms. It must not block.
+	OnRoundTrip func(peer raft.NodeID, roundTrip time.Duration)
 	// IsSnapshotHeld, if set, reports whether the sender holds the snapshot for a replica of this node. Such a transfer
 	// does not count against Limits.SnapshotReceivesMax. It must not block.
 	IsSnapshotHeld func(raft.ReplicaKey) bool

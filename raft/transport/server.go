@@ -278,9 +278,9 @@ func (t *Transport) handlePing(sender envelope, p ping, sock *socket) {
 	if senderPeer.handlePing(now, p, timing.SuspectAfter) {
 		t.signalChange()
 	}
-	if recorder, ok := t.handler.(roundTripRecorder); ok {
+	if t.opts.OnRoundTrip != nil {
 		if roundTrip, isNew := senderPeer.takeRoundTrip(); isNew {
-			recorder.RecordRoundTrip(sender.from, roundTrip)
+			t.opts.OnRoundTrip(sender.from, roundTrip)
 		}
 	}
 	t.opts.Pacer.Hear(sender.from, p.work)

@@ -18,7 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Handler receives what the transport delivers.
+// Handler receives what the transport delivers. *multiraft.Host implements it.
 type Handler interface {
 	// HandleMessages handles messages of one peer, in the order in which it sent them (but see "Large entries" in the
 	// package comment). The slice is valid only during the call, but the handler may keep the bodies. The call must return
@@ -34,25 +34,11 @@ type Handler interface {
 	// called if the two nodes stop pinging each other; Transport.Silent is false then.
 	PeerUp(node raft.NodeID, boot uint64)
 	PeerDown(node raft.NodeID)
-}
-
-// ProgressHandler is a Handler that detects when it makes no progress. While Stuck is not empty,
-// the transport sends no pings, because a node that cannot do its work must not look alive.
-type ProgressHandler interface {
-	Handler
-	// Stuck says which part makes no progress, or "" if all parts do. It must return quickly.
+	// Stuck says which part of the handler makes no progress, or "" if all parts do. It must return quickly. While a part
+	// is stuck, the transport sends no pings, because a node that cannot do its work must not look alive.
 	Stuck() string
-}
-
-// roundTripRecorder is a Handler that wants to know the round trips of pings. Its method must not block.
-type roundTripRecorder interface {
-	RecordRoundTrip(peer raft.NodeID, roundTrip time.Duration)
-}
-
-// isStuck reports whether h is a ProgressHandler that makes no progress.
-func isStuck(h Handler) bool {
-	p, ok := h.(ProgressHandler)
-	return ok && p.Stuck() != ""
+	// The transport serves the handler's checkpoints to peers.
+	Checkpoints
 }
 
 // Transport connects this node to all others.

@@ -60,6 +60,7 @@ func (r *recorder) PeerUp(node raft.NodeID, boot uint64) {
 	r.event(fmt.Sprintf("up %d/%d", node, boot))
 }
 func (r *recorder) PeerDown(node raft.NodeID) { r.event(fmt.Sprintf("down %d", node)) }
+func (r *recorder) Stuck() string             { return "" }
 
 func (r *recorder) event(e string) {
 	r.mu.Lock()
