@@ -70,7 +70,7 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		Dial:  n.connector.Calls.Get,
 		Alive: func(id raft.NodeID) bool { return n.transport.Alive(id) || n.connector.Relay.HasRelayedConn(id) },
 		Heard: func(id raft.NodeID) bool {
-			serves, current := n.transport.Serves(id)
+			serves, current := n.transport.ForNode.Serves(id)
 			isKnownToServe := serves && current
 			return n.transport.Alive(id) || isKnownToServe
 		},

@@ -20,7 +20,7 @@ import (
 // closes. Releases before 0.3.0 have no finder port, so another program may be using its number. The node
 // then runs without it, so that no upgrade fails.
 func (n *Node) serveFinder(ctx context.Context, hasRestarted bool) {
-	base := redisbackend.Peers{View: n.view, Pings: n.transport, GossipKnows: n.gossip.Knows, IsStopping: n.life.stopping.Load}
+	base := redisbackend.Peers{View: n.view, Pings: n.transport.ForNode, GossipKnows: n.gossip.Knows, IsStopping: n.life.stopping.Load}
 	var peers resp.Peers = base
 	if hasRestarted {
 		peers = redisbackend.RestartedPeers{Peers: base}
@@ -36,11 +36,11 @@ func (n *Node) serveFinder(ctx context.Context, hasRestarted bool) {
 		return
 	}
 	listener, err := n.listeners.listenFinder(ctx, n.ctrl.Maps().Current())
-	n.transport.TellFinder(err == nil)
+	n.transport.ForNode.TellFinder(err == nil)
 	n.servers.finderKnown.Store(true)
 	if err == nil {
 		err = n.servers.resp.ServeFinder(n.security.RespListener(n.delayUntilUsersFetched(listener), n.options.RespPassword), peers)
-		n.transport.TellFinder(false /* the port is closed again */)
+		n.transport.ForNode.TellFinder(false /* the port is closed again */)
 	}
 	if err != nil && ctx.Err() == nil {
 		n.logger.Warn("the finder port is closed, so clients for Redis Cluster and Sentinel do not use this node", "error", err)

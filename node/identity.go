@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/gossip"
 	"github.com/flotilla-kv/flotilla/internal/storage/datadir"
+	"github.com/flotilla-kv/flotilla/internal/storage/nodeinfo"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/shardctrler"
@@ -92,7 +93,7 @@ func (i *identity) saveMap(encoded []byte) error {
 
 // saveArchives stores the archives that the function list returns. It calls list under the lock, so that an older result
 // cannot replace a newer one.
-func (i *identity) saveArchives(list func() []logstore.Archive) error {
+func (i *identity) saveArchives(list func() []nodeinfo.Archive) error {
 	_, err := i.modify(func(current *logstore.Identity) { current.Archives = list() })
 	return err
 }

@@ -49,7 +49,6 @@ import (
 	"github.com/flotilla-kv/flotilla/node/internal/traffic"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
-	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/raft/transport"
 	"github.com/flotilla-kv/flotilla/shardctrler"
@@ -243,7 +242,7 @@ func (n *Node) openNetwork(identity logstore.Identity, files openfiles.Shares) (
 	limits := transport.Limits{
 		SnapshotBytesPerSecond: snapshotRateDefault,
 		AllQueuesBytes:         memory.SendQueuesBytes(n.admission.Budget()),
-		SnapshotSendsMax:       2 * multiraft.ParkedSnapshotsMax,
+		SnapshotSendsMax:       2 * pace.ParkedSnapshotsMax,
 		SnapshotReceivesMax:    3,
 	}
 	n.transport, err = transport.New(transport.Options{
@@ -276,7 +275,7 @@ func (n *Node) openNetwork(identity logstore.Identity, files openfiles.Shares) (
 	n.groupSpace = diskspace.NewGroups(diskspace.Options{
 		Disk:          n.stores.diskSpace,
 		View:          n.view,
-		Peers:         n.transport,
+		Peers:         n.transport.ForNode,
 		Clock:         n.env.clock,
 		ArchiveLogMax: func(free, total uint64) int64 { return archives.LogLimit(free, total, files.Archives) },
 		Logger:        n.logger,
@@ -309,7 +308,7 @@ func (n *Node) openServices(identity logstore.Identity) {
 		Identity: n.view.IDs, Maps: n.ctrl.Maps(), Leader: n.host.leader, HasQuorum: n.view.HasQuorum, Dial: n.connector.Calls.Get,
 	})
 	n.gossip.Attach(neighbours.Parts{Controller: n.ctrl, Conns: n.connector.Calls, OnChange: n.assignments.Wake})
-	n.partners = partners.New(partners.Options{Self: n.view.Self, Maps: n.ctrl.Maps(), Host: n.host.Load, Pinger: n.transport})
+	n.partners = partners.New(partners.Options{Self: n.view.Self, Maps: n.ctrl.Maps(), Host: n.host.Load, Pinger: n.transport.ForNode})
 	n.readiness = n.newReadiness()
 	n.closures = closedstate.New(closedstate.Options{
 		View:     n.view,

@@ -6,10 +6,10 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/internal/storage/disk"
+	"github.com/flotilla-kv/flotilla/internal/storage/nodeinfo"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/node/internal/recovery"
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
 
 // TestRecoverConfigIsIdempotent checks that repeating RecoverConfig before the node starts
@@ -60,7 +60,7 @@ func TestARecoveryIsOver(t *testing.T) {
 			t.Fatal(err)
 		}
 		identity, _ := log.Identity()
-		identity.Recovery = &logstore.Recovery{Epoch: 1 << 20, Floor: 1 << 20}
+		identity.Recovery = &nodeinfo.Recovery{Epoch: 1 << 20, Floor: 1 << 20}
 		key, exists := recovery.ConfigReplica(log)
 		if !exists {
 			t.Fatal("the node has no replica of the config group")

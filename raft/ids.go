@@ -1,11 +1,9 @@
 package raft
 
-// NodeID identifies a process with its data directory. The config group assigns it when the node registers. It never
-// changes and is never reused. 0 means unknown.
+// NodeID identifies a process with its data directory. It never changes and is never reused. 0 means unknown.
 type NodeID uint64
 
-// GroupID identifies a Raft group and is never reused. 1 is the config group;
-// the other groups start at 2. 0 means unassigned.
+// GroupID identifies a Raft group and is never reused. 0 means unassigned.
 type GroupID uint64
 
 // ReplicaID identifies one member of a group and is never reused: a node that
@@ -18,8 +16,8 @@ type Term uint64
 // Index is a position in a group's log; the first entry has index 1.
 type Index uint64
 
-// ConfigGroup is the group that decides which nodes and groups exist, and
-// which group serves which shard.
+// ConfigGroup is the ID for a group that holds the configuration of a cluster, if there is such a group. The core treats
+// it like any other. Package multiraft gives it priority; see its ReplicaSpec.Lazy.
 const ConfigGroup GroupID = 1
 
 // ReplicaKey identifies a replica within a node, for the stores and for

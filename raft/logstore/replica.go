@@ -5,8 +5,8 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/storage/nodeinfo"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -27,10 +27,14 @@ type Record struct {
 type Identity struct {
 	ClusterID string
 	Node      raft.NodeID
-	// RandomID is chosen before the node registers with the cluster, so that a
-	// repeated registration returns the same NodeID.
+	// RandomID identifies the data directory, even before the node has a NodeID.
 	RandomID string
-	Name     string
+	nodeIdentity
+}
+
+// nodeIdentity has the fields that only Flotilla's own nodes and package rsm use. They are no part of the API.
+type nodeIdentity struct {
+	Name string
 	// LastNodes is the last known node table, encoded by the caller.
 	LastNodes []byte
 	// Before lists the cluster's earlier IDs. The cluster gets a new ID whenever
@@ -38,29 +42,12 @@ type Identity struct {
 	Before []string `json:",omitempty"`
 	// Recovery is set if this node has recovered the config group from its
 	// replica.
-	Recovery *Recovery `json:",omitempty"`
+	Recovery *nodeinfo.Recovery `json:",omitempty"`
 	// Archives lists the cluster's archives that have reported to this node.
-	Archives []Archive `json:",omitempty"`
+	Archives []nodeinfo.Archive `json:",omitempty"`
 	// Roster is used by nodes of package rsm, which store here what they know
 	// about their cluster, in their own encoding.
 	Roster []byte `json:",omitempty"`
-}
-
-// Archive describes a continuous backup of the cluster. Nodes retain log entries for it.
-type Archive struct {
-	// Place names the location at which the archive is stored.
-	Place string
-	// Every is the interval at which the archive stores new changes.
-	Every time.Duration
-	// Stored is the time at which the archive was last up to date. Heard is the
-	// time at which it last reported to this node. Both use the node's clock.
-	Stored, Heard time.Time
-}
-
-// Recovery holds the arguments of raft.Raft.Recover.
-type Recovery struct {
-	Epoch uint64
-	Floor raft.ReplicaID
 }
 
 // Identity returns the identity, or false if it was never set.

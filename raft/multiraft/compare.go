@@ -77,7 +77,7 @@ func (h *Host) Compare(ctx context.Context, group raft.GroupID, from []byte) (Co
 
 // CompareRange compares the first Limits.CompareBytes of a range at all replicas of a group that this node leads. It
 // marks replicas that differ from the majority, which starts their repair. It fails if no replica could be read, and the
-// caller should then try again. With Options.Pacer, it may compare less.
+// caller should then try again. It may compare less if the node is busy.
 func (h *Host) CompareRange(ctx context.Context, group raft.GroupID, keys statestore.KeyRange) (Comparison, error) {
 	return h.CompareTrusting(ctx, group, keys, 0 /* trusted */)
 }

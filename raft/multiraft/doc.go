@@ -105,7 +105,6 @@
 // If the leader's log no longer has a follower's next entry, the leader streams a snapshot of the
 // state store. With Options.Peers, it first compares its state with the other replicas (witness.go), so that a wrong record
 // cannot gain a majority. It sends nothing while they disagree. If no other replica can be read, it sends what it has.
-// The snapshot for a learner can be held, and later continues; see Options.IsHeld.
 // The follower then does the following:
 //
 //  1. The worker decides whether the snapshot is wanted.
@@ -144,7 +143,7 @@
 //
 // # Checkpoints
 //
-// A checkpoint is an entry of kind EntryNoop with the following data. Earlier releases and backups ignore it.
+// A checkpoint is an entry of kind EntryNoop with the following data. Readers of the log ignore it.
 //
 //	0   tag       1         'c'
 //	1   holder    uvarint   the replica that wants to stop applying here, or 0

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/flow/pace"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
@@ -19,9 +20,6 @@ import (
 // and at Options.PinsTooMuch, and begins again when the hold has ended.
 
 const (
-	// ParkedSnapshotsMax is how many held snapshots a host keeps open, in addition to Limits.SnapshotSendsMax. The
-	// transport must allow that many more.
-	ParkedSnapshotsMax = 8
 	// parkedTimeMax is how long a transfer stays parked.
 	parkedTimeMax = 6 * time.Hour
 	// parkedLogDivisor limits the logs of all groups with parked transfers to a part of Limits.LogKeepBytes.
@@ -116,7 +114,7 @@ func (t *learnerTransfer) park() error {
 	logBytes := s.h.opts.Log.Sizes()[t.request.r.key]
 	s.mu.Lock()
 	t.logBytes = logBytes
-	hasRoom := len(s.parked) < ParkedSnapshotsMax
+	hasRoom := len(s.parked) < pace.ParkedSnapshotsMax
 	if hasRoom {
 		s.parked = append(s.parked, t)
 		s.running--

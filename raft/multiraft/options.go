@@ -68,6 +68,23 @@ type Options struct {
 	Lateness func() time.Duration
 	// CampaignsLast, if set, reports whether the replicas of other nodes should stand for election first. It must not block.
 	CampaignsLast func() bool
+	// VotersWanted, if set, returns how many voters a group should have. The default is 3. It must not block.
+	VotersWanted func() int
+	// OnFatal is called once with the reason if the host stops by itself. It runs in a goroutine of
+	// its own, except with Manual. After raft.ErrConflictsCommitted, the stores must not be used again until an operator
+	// has saved them.
+	OnFatal func(error)
+	// Observe has functions that receive durations. They must not block.
+	Observe Observers
+
+	Limits Limits
+	Timing Timing
+
+	nodeOptions
+}
+
+// nodeOptions are the options with which Flotilla's own nodes schedule their copies. They are no part of the API.
+type nodeOptions struct {
 	// IsHeld, if set, reports whether the snapshot for a learner must wait. It must not block. A running transfer then
 	// sends no data, and later continues where it stopped; holds.go has the limits. With Manual, IsHeld also requires
 	// the options Go and Sleep.
@@ -85,17 +102,6 @@ type Options struct {
 	// Pacer, if set, makes comparisons and the snapshots for learners pause for clients, unless they serve a repair.
 	// Snapshots pause only if IsHeld is set too. It uses the real clock, so a simulation has none.
 	Pacer *pace.Pacer
-	// VotersWanted, if set, returns how many voters a group should have. The default is 3. It must not block.
-	VotersWanted func() int
-	// OnFatal is called once with the reason if the host stops by itself. It runs in a goroutine of
-	// its own, except with Manual. After raft.ErrConflictsCommitted, the stores must not be used again until an operator
-	// has saved them.
-	OnFatal func(error)
-	// Observe has functions that receive durations. They must not block.
-	Observe Observers
-
-	Limits Limits
-	Timing Timing
 }
 
 // Observers receive durations, for metrics. Each may be nil.

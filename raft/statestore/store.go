@@ -122,8 +122,8 @@ func scanApplied(open func(lo, hi []byte) (rawIter, error), visit func(raft.Repl
 // Level returns the feature level that the store is prepared for.
 func (s *Store) Level() uint32 { return s.engine.level() }
 
-// Prepare durably allows the store to use the formats of a feature level. Releases that do not know that level then
-// refuse the store; see disk.Claim.
+// Prepare durably allows the store to use the formats of a feature level. A build that does not know that level then
+// refuses the store.
 func (s *Store) Prepare(level uint32) error { return s.engine.prepare(level) }
 
 // Flush makes all previous commits durable.

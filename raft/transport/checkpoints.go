@@ -6,8 +6,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Checkpoints gives access to the replicas of one node, as they were at an index of their log. If the Handler
-// implements it, the transport serves it to peers.
+// Checkpoints gives access to the replicas of one node, as they were at an index of their log.
 type Checkpoints interface {
 	// TakeCheckpoint appends a checkpoint entry to the log of a group that the
 	// node leads, and returns its index. It does not wait for the commit. The

@@ -10,15 +10,15 @@ import (
 func TestNodesReportHowFullTheirDisksAre(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		a, b := startPair(t) // Their node IDs are 1 and 2. There is no node 9.
-		if a.DiskFull(2) != 0 || a.DiskFull(9) != 0 {
+		if a.ForNode.DiskFull(2) != 0 || a.ForNode.DiskFull(9) != 0 {
 			t.Error("a disk counts as full although no node has reported one")
 		}
-		b.TellDiskFull(2 /* level */)
-		wait.For(t, "a knows that b's disk is full", func() bool { return a.DiskFull(2) == 2 })
-		if b.DiskFull(1) != 0 {
+		b.ForNode.TellDiskFull(2 /* level */)
+		wait.For(t, "a knows that b's disk is full", func() bool { return a.ForNode.DiskFull(2) == 2 })
+		if b.ForNode.DiskFull(1) != 0 {
 			t.Error("a's disk counts as full, but only b has reported one")
 		}
-		b.TellDiskFull(0 /* level */)
-		wait.For(t, "a knows that b's disk has space again", func() bool { return a.DiskFull(2) == 0 })
+		b.ForNode.TellDiskFull(0 /* level */)
+		wait.For(t, "a knows that b's disk has space again", func() bool { return a.ForNode.DiskFull(2) == 0 })
 	})
 }

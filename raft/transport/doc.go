@@ -1,19 +1,8 @@
 // Package transport carries Raft messages, liveness pings and snapshots between the nodes of a cluster. A node uses one
 // gRPC connection to a peer for the messages of all groups, a second one for large entries, and a third for snapshots.
 //
-// # Terms
-//
-//   - The boot number identifies one process of a node. A twin is a second process with the same node ID.
-//   - The envelope is the first part of a stream. It names the cluster, the sender and the recipient.
-//   - A partner is a node with which this one shares a group. The pace is how often two nodes ping each other.
-//   - A peer is up if it confirms our pings, and silent if it is pinged but does not confirm them.
-//   - The watcher is the one node that pings all others. Its roster lists the nodes that serve clients.
-//   - Lateness is the time by which timeouts are extended because this node or a peer has recently been slow.
-//   - A feature level says which formats the nodes of a cluster may use. A node is prepared for a level once it
-//     may use those formats, and then refuses peers that do not support the level.
-//   - A checkpoint is a log index at which each replica keeps a read-only view of its state. A piece is a bounded part
-//     of such a view.
-//   - The finder port is the port on which Redis clients discover the nodes of the cluster.
+// Each process of a node has its own boot number, so peers notice a restart. They also notice a twin: a second process
+// that runs with the same node ID.
 //
 // # Contract
 //
@@ -58,7 +47,7 @@
 //	connection 3   Bulk.Snapshot            one stream for each snapshot
 //
 // The first message of a stream carries the envelope: cluster id, sender, recipient, and the
-// sender's boot number and feature levels. The rest of that message may be empty. A batch takes all
+// sender's boot number and protocol versions. The rest of that message may be empty. A batch takes all
 // messages in the queue, up to BatchBytes; only a single larger message exceeds that. No gRPC
 // message exceeds ReceiveBytesMax. A new stream replaces an older one of the same kind from the
 // same node.
@@ -83,17 +72,11 @@
 //
 // # Who is pinged
 //
-// Each ping carries the pace at which its sender wants pings. Both nodes use
-// the faster of their two requests. This table shows at which pace a node
-// requests pings from which peers:
+// A node pings its partners, the nodes with which it shares a group, every PingInterval; see SetPartners. It pings any
+// other peer while that peer requests it, and for two seconds after Ask, or after a Send while the peer was not pinged.
+// Without pings, the streams to a peer end, and its connections close 30 seconds later.
 //
-//	every PingInterval   partners (SetPartners); any peer for two seconds after Ask, or after a Send
-//	                     while it was not pinged; all peers while one of them runs an earlier version
-//	ten times slower     all other peers, if this node is the cluster's watcher (WatchAll)
-//	never                the rest. Their streams end, and their connections close 30 seconds later
-//
-// A node tells the watcher which of its peers are silent, and the watcher then pings those at the quick pace. The
-// watcher sends all nodes a roster of the nodes that serve clients; see Serves.
+// A peer that is pinged is up if it confirms the pings, and silent if it does not.
 //
 // # Liveness
 //

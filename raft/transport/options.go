@@ -13,7 +13,6 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 
-	background "github.com/flotilla-kv/flotilla/internal/flow/pace"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
@@ -56,11 +55,7 @@ type Options struct {
 	// DialOptions are further gRPC options for outgoing connections, such as interceptors.
 	DialOptions []grpc.DialOption
 	// Dial defaults to TCP. Tests replace it to inject network faults.
-	Dial dialFunc
-	// Levels holds the feature levels that the node supports and requires. The
-	// default is the levels that this build has before an operator has finished an
-	// upgrade.
-	Levels *protocol.Levels
+	Dial   dialFunc
 	Limits Limits
 	Timing Timing
 	// OnTwin, if set, is called when a peer has refused this process for TwinAfter because it is connected to a twin:
@@ -75,12 +70,8 @@ type Options struct {
 	ReuseChunks bool
 	// OnRoundTrip, if set, receives the round-trip time of each ping that a peer confirms. It must not block.
 	OnRoundTrip func(peer raft.NodeID, roundTrip time.Duration)
-	// IsSnapshotHeld, if set, reports whether the sender holds the snapshot for a replica of this node. Such a transfer
-	// does not count against Limits.SnapshotReceivesMax. It must not block.
-	IsSnapshotHeld func(raft.ReplicaKey) bool
-	// Pacer, if set, exchanges the signals about background work with its peers, by way of the pings.
-	Pacer *background.Pacer
 
+	nodeOptions
 	// allQueues enforces Limits.AllQueuesBytes. withDefaults sets it.
 	allQueues *allQueues
 }

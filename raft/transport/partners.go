@@ -30,7 +30,7 @@ type pingPolicy struct {
 
 // roster is the list of serving nodes that the watcher sends to all others. It is immutable.
 type roster struct {
-	// serving is sorted. Transport.Serves defines when a node serves.
+	// serving is sorted. nodeTransport.Serves defines when a node serves.
 	serving []raft.NodeID
 }
 
@@ -59,19 +59,13 @@ func (t *Transport) updatePolicy(change func(*pingPolicy)) {
 }
 
 // SetPartners sets the peers that this node pings every PingInterval. Before the first call, all peers are partners.
-// Other peers are pinged only if they request it; see also Ask and WatchAll.
+// Other peers are pinged only if they request it; see also Ask.
 func (t *Transport) SetPartners(nodes []raft.NodeID) {
 	partners := make(map[raft.NodeID]bool, len(nodes))
 	for _, node := range nodes {
 		partners[node] = true
 	}
 	t.updatePolicy(func(c *pingPolicy) { c.partners = partners })
-}
-
-// WatchAll sets whether this node is the cluster's watcher. The watcher also pings the peers that are not its partners,
-// at a tenth of the rate, and tells all peers which nodes serve; see Serves. A cluster should have one watcher.
-func (t *Transport) WatchAll(isWatcher bool) {
-	t.updatePolicy(func(c *pingPolicy) { c.isWatcher = isWatcher })
 }
 
 // Ask pings a node every PingInterval for the next two seconds, so that either
@@ -87,20 +81,6 @@ func (t *Transport) Ask(node raft.NodeID) {
 func (t *Transport) Silent(node raft.NodeID) bool {
 	p := t.peer(node)
 	return p != nil && p.state().silent
-}
-
-// Serves reports whether a peer serves clients: it is up, has its finder port
-// open and is not about to stop. If this node does not ping the peer, the
-// answer comes from the watcher's roster. If no watcher is up in that case,
-// the result current is false, and the answer may be arbitrarily stale.
-func (t *Transport) Serves(node raft.NodeID) (serves, current bool) {
-	p := t.peer(node)
-	if p == nil {
-		return false, true
-	}
-	t.policy.mu.Lock()
-	defer t.policy.mu.Unlock()
-	return t.policy.servesLocked(p)
 }
 
 func (c *pingPolicy) servesLocked(p *peer) (serves, current bool) {

@@ -15,7 +15,7 @@ func startUnpartnered(t *testing.T, n int) (nodes []*testNode, networks []*fault
 		network := newFaultyNet(t)
 		node := startNode(t, nodeSpec{id: raft.NodeID(i + 1), editOptions: func(o *Options) { o.Dial = network.dial }})
 		node.SetPartners(nil)
-		node.TellFinder(true)
+		node.ForNode.TellFinder(true)
 		nodes = append(nodes, node)
 		networks = append(networks, network)
 	}
@@ -48,10 +48,10 @@ func TestTheHigherRequestedPingRateApplies(t *testing.T) {
 		}{
 			{"nobody requests pings", func() {}, 0},
 			{"b is a's partner", func() { a.SetPartners([]raft.NodeID{2}) }, 30},
-			{"b is a's partner and the watcher", func() { b.WatchAll(true) }, 30},
+			{"b is a's partner and the watcher", func() { b.ForNode.WatchAll(true) }, 30},
 			{"b is only the watcher", func() { a.SetPartners(nil) }, 3},
-			{"b stops being the watcher", func() { b.WatchAll(false) }, 0},
-			{"a becomes the watcher", func() { a.WatchAll(true) }, 3},
+			{"b stops being the watcher", func() { b.ForNode.WatchAll(false) }, 0},
+			{"a becomes the watcher", func() { a.ForNode.WatchAll(true) }, 3},
 		} {
 			step.action()
 			time.Sleep(time.Second + time.Millisecond)
@@ -122,12 +122,12 @@ func TestBesideAnEarlierVersionAllArePartners(t *testing.T) {
 func TestTheWatcherReportsWhichNodesServe(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		nodes, networks := startUnpartnered(t, 4)
-		nodes[0].WatchAll(true)
+		nodes[0].ForNode.WatchAll(true)
 		nodes[1].SetPartners([]raft.NodeID{3})
 		wantServes := func(delay time.Duration, node raft.NodeID, serves, current bool) {
 			t.Helper()
 			time.Sleep(delay)
-			if s, c := nodes[3].Serves(node); s != serves || c != current {
+			if s, c := nodes[3].ForNode.Serves(node); s != serves || c != current {
 				t.Errorf("after %v, node %d serves: %t, and that is current: %t; want %t and %t", delay, node, s, c, serves, current)
 			}
 		}
@@ -135,7 +135,7 @@ func TestTheWatcherReportsWhichNodesServe(t *testing.T) {
 		heal := networks[2].stall()
 		wantServes(2*testSuspectAfter+150*ms, 3 /* node */, false /* serves */, true /* current */)
 		heal()
-		wait.For(t, "it serves again", func() bool { serves, _ := nodes[3].Serves(3); return serves })
+		wait.For(t, "it serves again", func() bool { serves, _ := nodes[3].ForNode.Serves(3); return serves })
 		nodes[1].Leave()
 		wantServes(150*ms, 2 /* node */, false /* serves */, true /* current */)
 		nodes[0].stop()

@@ -54,7 +54,7 @@ func TestASnapshotKeepsItsShareBesideACatchUp(t *testing.T) {
 		next, _ := chunkSource(4 /* count */, 64<<10 /* size */)
 		start := time.Now()
 		err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), func() ([]byte, error) {
-			a.CountAgainstSnapshots(1 << 30)
+			a.ForNode.CountAgainstSnapshots(1 << 30)
 			return next()
 		})
 		if took := time.Since(start); err != nil || took < 2500*time.Millisecond || took > 3*time.Second {

@@ -65,12 +65,6 @@ func (t *Transport) IsSnapshotRateLimiting() bool {
 	return t.snapshotsOut.rate.isLimiting(t.opts.Clock())
 }
 
-// CountAgainstSnapshots counts bytes that were sent without waiting, such as the entries that follow a snapshot.
-// Snapshots wait in their place, but keep at least a tenth of the rate.
-func (t *Transport) CountAgainstSnapshots(bytes int) {
-	t.snapshotsOut.rate.charge(t.opts.Clock(), bytes)
-}
-
 // SendSnapshot streams a snapshot to a node. It returns nil when the node has installed it. The function nextChunk
 // returns the chunks and then io.EOF. A chunk has at most SnapshotChunkBytesMax and must stay valid until the next
 // call. While SnapshotSendsMax transfers are in progress, SendSnapshot waits. If the stream breaks, it tries to resume

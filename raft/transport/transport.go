@@ -8,7 +8,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"google.golang.org/grpc"
 
@@ -43,6 +42,7 @@ type Handler interface {
 
 // Transport connects this node to all others.
 type Transport struct {
+	nodeView
 	opts     Options
 	log      *slog.Logger
 	counters counters
@@ -110,6 +110,7 @@ func New(opts Options) (*Transport, error) {
 		inbounds:  inboundStreams{streams: make(map[inboundKey]*inboundStream)},
 		junctions: junctions{byPair: make(map[pairKey]*junction)},
 	}
+	t.ForNode = nodeTransport{t}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.peers.Store(new(map[raft.NodeID]*peer))
 	t.snapshotsOut = newSnapshotSender(t)

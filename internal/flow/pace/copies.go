@@ -24,6 +24,10 @@ const (
 	stageCount
 )
 
+// ParkedSnapshotsMax is how many held snapshots a multiraft.Host keeps open, in addition to those that it is sending. Its
+// transport must allow that many more.
+const ParkedSnapshotsMax = 8
+
 // floorCredit is how much unused time a floor saves up. The floors matter on a busy machine, whose timers fire late.
 const floorCredit = 100 * time.Millisecond
 

@@ -9,8 +9,8 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/storage/disk"
+	"github.com/flotilla-kv/flotilla/internal/storage/nodeinfo"
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardkv"
 )
@@ -41,7 +41,7 @@ const LogSegmentBytes = 16 << 20
 // Tracker tracks how much of each log the cluster's archives (continuous backups) have stored. A restart loses
 // that progress, so the node then keeps its whole log until the archives report again.
 type Tracker struct {
-	save func(list func() []logstore.Archive) error
+	save func(list func() []nodeinfo.Archive) error
 
 	// mu guards the fields below. It is not held during I/O.
 	mu sync.Mutex
@@ -53,7 +53,7 @@ type Tracker struct {
 
 // archive is what the node knows about one archive.
 type archive struct {
-	logstore.Archive
+	nodeinfo.Archive
 	// cut is the time of the archive's latest record, on the groups' hybrid logical clock. The archive can restore the
 	// cluster up to that time.
 	cut int64
@@ -66,7 +66,7 @@ type archive struct {
 
 // New restores the archives that the node knew before its restart. The function save must persist the result of the
 // function that it gets, and call that only when no other change of the stored list is in progress.
-func New(known []logstore.Archive, save func(list func() []logstore.Archive) error) *Tracker {
+func New(known []nodeinfo.Archive, save func(list func() []nodeinfo.Archive) error) *Tracker {
 	a := &Tracker{save: save, byLocation: make(map[string]*archive)}
 	for _, stored := range known {
 		a.byLocation[stored.Place] = &archive{Archive: stored}
@@ -113,7 +113,7 @@ func (a *Tracker) update(q *flotillav1.KeepLogRequest, now time.Time) (mustSave 
 			oldest := slices.MinFunc(slices.Collect(maps.Values(a.byLocation)), func(x, y *archive) int { return x.Heard.Compare(y.Heard) })
 			delete(a.byLocation, oldest.Place)
 		}
-		tracked = &archive{Archive: logstore.Archive{Place: location, Stored: now}, cut: q.GetCut()}
+		tracked = &archive{Archive: nodeinfo.Archive{Place: location, Stored: now}, cut: q.GetCut()}
 		a.byLocation[location] = tracked
 	}
 	if q.GetCut() > tracked.cut {
@@ -161,7 +161,7 @@ func (a *Tracker) Logs(now time.Time) (logs []multiraft.KeptLog) {
 }
 
 // list returns the archives, sorted by location.
-func (a *Tracker) list() (all []logstore.Archive) {
+func (a *Tracker) list() (all []nodeinfo.Archive) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, location := range slices.Sorted(maps.Keys(a.byLocation)) {

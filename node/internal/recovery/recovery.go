@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/internal/storage/datadir"
+	"github.com/flotilla-kv/flotilla/internal/storage/nodeinfo"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
@@ -179,7 +180,7 @@ func Recover(fs vfs.FS, dataDir string, useDamaged bool) (followArg string, err 
 			highest = max(highest, m.Replica)
 		}
 	}
-	identity.Recovery = &logstore.Recovery{Epoch: r.membership.Epoch + shardctrler.RecoverEpochs, Floor: max(highest, r.membership.Floor) + shardctrler.LostReplicas}
+	identity.Recovery = &nodeinfo.Recovery{Epoch: r.membership.Epoch + shardctrler.RecoverEpochs, Floor: max(highest, r.membership.Floor) + shardctrler.LostReplicas}
 	newCluster := shardctrler.NewClusterID()
 	return r.ClusterID + followSeparator + newCluster, moveToCluster(log, identity, newCluster)
 }
