@@ -73,7 +73,7 @@ func (w *world) start(n *testNode, register func(*grpc.Server)) {
 	})
 	n.server = grpc.NewServer()
 	if register == nil {
-		register = n.Register
+		register = func(s *grpc.Server) { n.Register(s) }
 	}
 	register(n.server)
 	served := make(chan struct{})
