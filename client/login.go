@@ -12,11 +12,6 @@ import (
 // passwordBytesMax keeps the metadata of a call within what gRPC accepts.
 const passwordBytesMax = 4 << 10
 
-// errNoLogins is returned when a client with a login rejects the map of an older cluster. A node of release 0.3.0 would
-// ignore the login, and give the client the rights of another user.
-var errNoLogins = errors.New("a user and password need a finished upgrade to release 0.4.0: " +
-	"run flotilla upgrade finish")
-
 func (o *Options) hasLogin() bool { return o.User != "" || o.Password != "" }
 
 // addLogin replaces the Dialer by one that sends the user and the password with each call.

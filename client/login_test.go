@@ -19,15 +19,14 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A client with a login refuses the map of a cluster below level 4. So it sends no request that an old node would
-// run as another user.
-func TestALoginNeedsNewNodes(t *testing.T) {
-	for level, want := range map[uint32]error{protocol.Level3: errNoLogins, protocol.Level4: nil} {
-		w := testMapWatch(t, Options{User: "app"})
+// The requests of this client need protocol.Serving, so it takes no map of a cluster that still has to raise itself.
+func TestAMapBelowTheServingLevelIsRefused(t *testing.T) {
+	for level, isTaken := range map[uint32]bool{0: false, protocol.Serving - 1: false, protocol.Serving: true} {
+		w := testMapWatch(t, Options{})
 		m := &shardmap.Map{ClusterID: "c", Revision: 1, Level: level, Shards: make([]shardmap.Assignment, 1)}
 		_, err := w.update(mapcodec.Version{}, mapcodec.Encode(m))
-		if !errors.Is(err, want) || (w.Current() == nil) != (want != nil) {
-			t.Errorf("at level %d, got the error %v and the map %v; want errNoLogins below level 4, and a map from then on", level, err, w.Current())
+		if (err == nil) != isTaken || (w.Current() != nil) != isTaken {
+			t.Errorf("at level %d, got the error %v and the map %v", level, err, w.Current())
 		}
 	}
 }

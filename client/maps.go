@@ -49,9 +49,8 @@ type mapWatch struct {
 	clusterName string
 	dialer      *clusterDialer
 	// conns is shared with the client's key watches if they use the same dialer. That saves the node a connection.
-	conns    *watchConns
-	hasLogin bool
-	logger   *slog.Logger
+	conns  *watchConns
+	logger *slog.Logger
 	// refreshSignal signals that Refresh was called.
 	refreshSignal chan struct{}
 	// firstTimeout is the timeout for the first map of a watch.
@@ -85,7 +84,6 @@ func newMapWatch(options Options, dialer *clusterDialer) *mapWatch {
 		misnamed:       make(map[string]error),
 		dialer:         dialer,
 		conns:          new(watchConns),
-		hasLogin:       options.hasLogin(),
 		logger:         options.Logger,
 		refreshSignal:  make(chan struct{}, 1),
 		firstTimeout:   timeLimit{initial: mapFirstTimeout},
@@ -338,8 +336,8 @@ func (w *mapWatch) update(base mapcodec.Version, message *flotillav1.ShardMap) (
 	if w.current == nil && clustername.Differ(w.clusterName, v.Map.ClusterName) {
 		return v, fmt.Errorf("%w: %q, not %q", errMisnamed, v.Map.ClusterName, w.clusterName)
 	}
-	if w.hasLogin && v.Map.Level < protocol.Level4 {
-		return v, errNoLogins
+	if err := protocol.CheckServing(v.Map.Level); err != nil {
+		return v, err
 	}
 	if w.current != nil && v.Map.Revision <= w.current.Revision {
 		return v, nil

@@ -220,18 +220,7 @@ func (n *Node) open() error {
 		return err
 	}
 	n.openServices(identity)
-	if identity.Node != 0 {
-		id := shardctrler.Identity{ClusterID: identity.ClusterID, Node: identity.Node}
-		host, err := n.openHost(id)
-		if err != nil {
-			return err
-		}
-		n.ctrl.Attach(id, host)
-		if err := recovery.Complete(n.host.Load(), identity); err != nil {
-			return err
-		}
-	}
-	return n.startServers(files.ClientLimits)
+	return n.startReplicas(identity, func() error { return n.startServers(files.ClientLimits) })
 }
 
 // openNetwork opens the parts that reach other nodes, and those that need only their pings.

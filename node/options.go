@@ -63,6 +63,8 @@ type Options struct {
 	ClusterName string
 	// Zone is the node's failure zone. It may be empty.
 	Zone string
+	// UpgradeData lets a node with data from before release 0.8.0 upgrade it although other members are silent.
+	UpgradeData bool
 
 	// TLS has the paths of the files that protect all ports except gossip. Without files,
 	// connections use plain text. The certificate must name the host at which others reach

@@ -67,7 +67,7 @@ type servers struct {
 	history *requeststats.History
 }
 
-// startServers begins to serve: gRPC, the controller's loops, the client, RESP, HTTP and etcd.
+// startServers begins to serve: gRPC, the client, RESP, HTTP and etcd.
 // limits has the number of connections for each port.
 func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	s := &n.servers
@@ -110,7 +110,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	clusterClock := clock.NewClusterTime(n.clusterClock)
 	err := s.pool.Open(ownclient.Options{
 		View:      n.view,
-		Maps:      n.ctrl.Maps(),
+		Maps:      servingMaps{n.ctrl.Maps()},
 		Host:      n.host.Load,
 		Submit:    n.kv.SubmitLocal,
 		Admission: n.admission,
@@ -134,7 +134,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	backend := redisbackend.New(redisbackend.Options{
 		Name:      n.options.Name,
 		Identity:  n.ctrl.Identity,
-		Map:       n.ctrl.Maps().Current,
+		Map:       servingMaps{n.ctrl.Maps()}.Current,
 		Host:      n.host.Load,
 		Clients:   &s.pool,
 		CountKeys: n.ctrl.CountKeyspace,
@@ -215,7 +215,6 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 		n.damage.Run(ctx, findings.Recipient{Self: n.view.Self, Clock: n.clusterClock, Record: n.ctrl.RecordFindings})
 	})
 	n.life.run(n.damage.WatchDifferences)
-	n.ctrl.Start()
 	return nil
 }
 

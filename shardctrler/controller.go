@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -142,6 +143,8 @@ type Controller struct {
 	loggedRefusals protocol.Refusals
 	revisions      revisionTracker
 	orders         orderQueue
+	// oldDataWait says what the node waits for before it opens old data. It is nil otherwise.
+	oldDataWait atomic.Pointer[string]
 	// lastTurn is nil unless this node runs the reconciler, and that has made a turn.
 	lastTurn atomic.Pointer[publishedTurn]
 	// idleGoals lets this node continue the watch for stalls if it becomes the leader of the config group. It may be nil.
@@ -157,7 +160,7 @@ type Controller struct {
 	// mu guards the fields below.
 	mu sync.Mutex
 	id Identity
-	// host is nil until the node has an identity.
+	// host is nil until the node has an identity, and while it waits to open old data.
 	host Host
 	// machine is the state machine of the latest local replica of the config group.
 	machine *Machine
@@ -188,7 +191,7 @@ func New(options Options) *Controller {
 	options.Logger = cmp.Or(options.Logger, slog.New(slog.DiscardHandler))
 	if options.Levels == nil {
 		buildLevels := protocol.OwnRange()
-		options.Levels = protocol.NewLevels(buildLevels.Current, buildLevels.Oldest, func(uint32) error { return nil })
+		options.Levels = protocol.NewLevels(buildLevels.Current, max(protocol.Serving, buildLevels.Oldest), func(uint32) error { return nil })
 	}
 	if options.Joining == nil {
 		options.Joining = func() (obstacle, ignored string) { return "", "" }
@@ -229,7 +232,7 @@ func (c *Controller) Attach(id Identity, host Host) {
 
 // Start starts the background work: registering the node, following the map, and reconciling.
 func (c *Controller) Start() {
-	loops := []func(context.Context){c.register, c.reclaimName, CertificatesOf(c).keepRegistered, c.maps.run, c.saveMaps, c.confirmReplica, c.followUsers, c.reconcile, c.compareInBackground}
+	loops := []func(context.Context){c.register, c.reclaimName, CertificatesOf(c).keepRegistered, c.maps.run, c.saveMaps, c.confirmReplica, c.followUsers, c.reconcile, c.compareInBackground, c.yieldOldGroups}
 	for _, run := range loops {
 		c.running.Go(func() { run(c.ctx) })
 	}
@@ -265,7 +268,10 @@ func (c *Controller) WaitingFor() []string {
 	refusal, isUnanswered := c.registration.get()
 	obstacle, ignored := c.options.Joining()
 	isAlone := id.Node == 0 && len(c.peerAddrs()) == 0
+	oldDataWait := c.oldDataWait.Load()
 	switch {
+	case oldDataWait != nil:
+		return []string{*oldDataWait}
 	case obstacle != "":
 		return []string{"a cluster to join: " + obstacle}
 	case refusal != "":
@@ -280,6 +286,9 @@ func (c *Controller) WaitingFor() []string {
 		return []string{"registration"}
 	case c.maps.Current() == nil:
 		return []string{"the shard map"}
+	case c.maps.Current().Level < protocol.Serving:
+		return []string{fmt.Sprintf("feature level %d, which the leader of the config group sets. If that runs release %s, all nodes must be up",
+			protocol.Serving, protocol.Release(protocol.Serving))}
 	}
 	return nil
 }

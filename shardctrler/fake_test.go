@@ -167,7 +167,7 @@ func (f *fakeCluster) add(name, zone string) *fakeNode {
 
 // addRelease is like add, for a build that supports feature levels up to highest.
 func (f *fakeCluster) addRelease(name, zone string, highest uint32) *fakeNode {
-	n := &fakeNode{cluster: f, highestLevel: highest, prepared: protocol.Lowest, addr: name + ":7000", hosted: make(map[raft.GroupID]raft.ReplicaID),
+	n := &fakeNode{cluster: f, highestLevel: highest, prepared: min(highest, protocol.Serving), addr: name + ":7000", hosted: make(map[raft.GroupID]raft.ReplicaID),
 		reg: topology.Registration{RandomID: "random-" + name, Name: name, Zone: zone, Addr: name + ":7000"}}
 	f.mu.Lock()
 	f.nodes[n.addr] = n

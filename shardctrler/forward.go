@@ -15,6 +15,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/orders"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -183,6 +184,9 @@ func (c *Controller) propose(ctx context.Context, command topology.Command) (any
 	leadership, leads := c.currentLeadership()
 	if !leads {
 		return nil, errElsewhere
+	}
+	if s := leadership.machine.State(); s.Initialised() && !s.Has(protocol.Serving) && !isAllowedBelowServing(command) {
+		return nil, errBelowServing
 	}
 	select {
 	case c.proposalSem <- struct{}{}:

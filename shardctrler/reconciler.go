@@ -7,6 +7,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/waits"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
@@ -111,7 +112,12 @@ type TurnOutput struct {
 //  3. observes the cluster (reconciler_observe.go), and reports new memberships, failures and slow nodes;
 //  4. plans operations, if there is nothing to report (package planner);
 //  5. sends each pending operation and move to its group, if that is due (reconciler_send.go).
+//
+// Below protocol.Serving, it only raises the level.
 func (r *Reconciler) Turn(in TurnInput) TurnOutput {
+	if !in.State.Has(protocol.Serving) {
+		return TurnOutput{Commands: []topology.Command{raiseToServing(in)}}
+	}
 	var out TurnOutput
 	r.forgetEnded(in)
 	for _, result := range in.Results {

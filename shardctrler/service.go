@@ -40,12 +40,11 @@ func (c *Controller) Init(ctx context.Context, r *flotillav1.InitRequest) (*flot
 func (c *Controller) createCluster(ctx context.Context, r *flotillav1.InitRequest) (*flotillav1.InitResponse, error) {
 	command := topology.Init{ClusterID: NewClusterID(), Shards: uint64(r.Shards), Replicas: uint64(r.Replicas), Groups: uint64(r.Groups), ReplaceAfter: r.ReplaceAfterMs, First: c.options.Registration,
 		AutoGroups: r.AutoGroups}
-	levelMin := uint32(protocol.Lowest)
 	if r.SlotShards != 0 {
 		if r.Shards != 0 {
 			return nil, topology.Invalidf("both shards and slot_shards are set: want one of them")
 		}
-		command.Shards, command.Hash, levelMin = uint64(r.SlotShards), shardmap.Slots, protocol.Level6
+		command.Shards, command.Hash = uint64(r.SlotShards), shardmap.Slots
 	}
 	if err := command.Check(); err != nil {
 		return nil, err
@@ -66,7 +65,7 @@ func (c *Controller) createCluster(ctx context.Context, r *flotillav1.InitReques
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	id, silentAddrs, err := c.foundCluster(ctx, command.ClusterID, levelMin)
+	id, silentAddrs, err := c.foundCluster(ctx, command.ClusterID)
 	if err != nil {
 		return nil, err
 	}
@@ -117,12 +116,12 @@ func (c *Controller) newClusterName(requested string) (string, error) {
 
 // foundCluster makes this node the first of a new cluster if all other nodes agree. If an interrupted Init has already
 // done so, it returns that identity. If no node responded at any join address, silentAddrs lists those addresses.
-// It fails if the cluster would not have at least the feature level levelMin.
-func (c *Controller) foundCluster(ctx context.Context, clusterID string, levelMin uint32) (id Identity, silentAddrs []string, err error) {
+// It fails if a node that responds does not support protocol.Serving.
+func (c *Controller) foundCluster(ctx context.Context, clusterID string) (id Identity, silentAddrs []string, err error) {
 	id, _, machine := c.parts()
 	if id.Node != 0 {
 		if id.Node == 1 && machine != nil && !machine.State().Initialised() && c.maps.Current() == nil {
-			return id, nil, checkFirstLevel(c.options.Levels.Prepared(), levelMin)
+			return id, nil, nil
 		}
 		return Identity{}, nil, fmt.Errorf("%w: this is node %d of cluster %s", topology.ErrInitialised, id.Node, id.ClusterID)
 	}
@@ -136,8 +135,8 @@ func (c *Controller) foundCluster(ctx context.Context, clusterID string, levelMi
 	if err != nil {
 		return Identity{}, nil, err
 	}
-	if err := checkFirstLevel(level, levelMin); err != nil {
-		return Identity{}, nil, err
+	if level < protocol.Serving {
+		return Identity{}, nil, topology.Stalef("a node runs a release before %s: upgrade or stop it, then try again", protocol.Release(protocol.Serving))
 	}
 	id = Identity{ClusterID: clusterID, Node: 1}
 	host, err := c.options.Home.Found(context.WithoutCancel(ctx), id)
@@ -152,14 +151,6 @@ func (c *Controller) foundCluster(ctx context.Context, clusterID string, levelMi
 		return Identity{}, nil, err
 	}
 	return id, silentAddrs, nil
-}
-
-// checkFirstLevel returns an error if a new cluster would begin below the feature level that its hash needs.
-func checkFirstLevel(level, levelMin uint32) error {
-	if level >= levelMin {
-		return nil
-	}
-	return topology.Stalef("--hash slots needs release %s or later on all nodes, but a node has an earlier one", protocol.Release(levelMin))
 }
 
 // NewClusterID returns a random UUID (version 4).

@@ -462,7 +462,7 @@ func (l *reconcilerLoop) completeUpgrade(ctx context.Context, now time.Time, sta
 		preparedLevel = max(preparedLevel, n.report.GetLevel())
 	}
 	l.mu.Unlock()
-	if state.Has(preparedLevel) || now.Sub(l.upgradeTriedAt) < completeUpgradeEvery {
+	if state.Has(preparedLevel) || !state.Has(protocol.Serving) || now.Sub(l.upgradeTriedAt) < completeUpgradeEvery {
 		return
 	}
 	l.upgradeTriedAt = now

@@ -216,7 +216,7 @@ func (s *Server) withMoments(send batches.SendFunc) batches.SendFunc {
 // clusterLevel returns the highest feature level that groups may have.
 func (s *Server) clusterLevel() uint32 {
 	if s.options.Level == nil {
-		return protocol.Lowest
+		return protocol.Serving
 	}
 	return min(s.options.Level(), protocol.Highest)
 }

@@ -70,6 +70,9 @@ func (s *Server) pull(q *flotillav1.PullRequest, runSlow func(func()), done func
 		leader, _, _ := (*host).Leader(g.id)
 		done(&flotillav1.PullResponse{Code: flotillav1.Code_NOT_LEADER, LeaderNode: uint64(leader.Node)})
 		return
+	case g.isBelowServing():
+		done(&flotillav1.PullResponse{Code: flotillav1.Code_BUSY, Message: errBelowServing.Error()})
+		return
 	}
 	p := &pullRequest{PullRequest: q, server: s, host: *host, group: g, runSlow: runSlow, done: done}
 	respondOK := func() { done(&flotillav1.PullResponse{}) }

@@ -114,6 +114,9 @@ func (s *Server) driveOnce(now time.Time) (wait time.Duration) {
 			continue
 		}
 		wait = sooner(wait, moveCheckInterval)
+		if g.isBelowServing() {
+			continue
+		}
 		for i := range imports {
 			id := moves.ImportID{Group: g.id, Shard: imports[i].Shard, Move: imports[i].Record.Migration}
 			ledImports[id] = true

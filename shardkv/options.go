@@ -34,7 +34,7 @@ type Options struct {
 	// shardmap.XXHash.
 	Hash func() shardmap.Hash
 	// Level is the feature level of the cluster, as the shard map has it. Groups that this
-	// node leads are raised to it. If it is nil, the level is 1.
+	// node leads are raised to it. If it is nil, the level is protocol.Serving.
 	Level func() uint32
 	// Address is a node's gRPC address, "" if it is not known.
 	Address func(raft.NodeID) string

@@ -157,6 +157,7 @@ func newTestServer(t *testing.T, id raft.GroupID, pull func(*flotillav1.PullRequ
 	for _, f := range optionChanges {
 		f(&options)
 	}
+	b.level.CompareAndSwap(0, protocol.Serving)
 	b.server = NewServer(options)
 	r := newTestReplica(t, statestore.OpenModel(b.disk, nil), testGroup, b.server.NewStateMachine(id))
 	b.host = &fakeHost{replica: r, leader: selfNode}

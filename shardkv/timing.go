@@ -202,7 +202,7 @@ type levelSchedule struct {
 func (s *Server) raiseLevels(host Host, now time.Time) {
 	level := s.clusterLevel()
 	hasNewReplica := s.levelSchedule.hasNewReplica.Swap(false)
-	if level <= protocol.Lowest {
+	if level < protocol.Serving {
 		return
 	}
 	if level <= s.levelSchedule.commonLevel && !hasNewReplica {

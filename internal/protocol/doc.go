@@ -16,6 +16,10 @@
 // prepared for. They refuse each other if one is prepared for a level that the other does not
 // support; see [Check].
 //
+// A build applies the entries of all levels, but serves only from [Serving] on. A cluster with older data raises
+// itself to that level when it first starts; see shardctrler/olddata.go and shardkv/gate.go. So only code that
+// applies entries or reads files may know a lower level.
+//
 // # What needs a level
 //
 // A change needs a new level if a build of the last release would misread, refuse or apply

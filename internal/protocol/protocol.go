@@ -110,11 +110,23 @@ const ReverseScanRefusal = "a scan in reverse needs feature level 6: upgrade all
 const CheckedCommandRefusal = "collections in Update, and commands with must_succeed, reply_digest or dry_run, need feature level 6: " +
 	"upgrade all nodes, and then run flotilla upgrade finish"
 
-// Highest and Lowest are the levels that this build supports.
 const (
+	// Highest is the level of this release.
 	Highest = highest
-	Lowest  = Level1
+	// Serving is the lowest level at which a cluster or a group serves. One that is below it raises itself first.
+	Serving = Level8
+	// Lowest is the lowest level whose files open and whose entries are applied. It must never rise: all directories of
+	// package rsm have it, and the log of each group begins with it.
+	Lowest = Level1
 )
+
+// CheckServing returns an error if a cluster at this level does not serve the clients and commands of this build yet.
+func CheckServing(level uint32) error {
+	if level >= Serving {
+		return nil
+	}
+	return fmt.Errorf("the cluster has feature level %d, and this release needs level %d: see flotilla upgrade status", max(Lowest, level), Serving)
+}
 
 // releases maps each level to the first release that supports it.
 var releases = map[uint32]string{Level1: "0.1.0", Level2: "0.2.0", Level3: "0.3.0", Level4: "0.4.0", Level5: "0.5.0", Level6: "0.6.0", Level7: "0.7.0", Level8: "0.8.0", Level9: "0.9.0"}

@@ -279,5 +279,11 @@ func blobMutants() []*mutant {
 			changes: in("raft/statestore/internal/pebblefiles/blob_fs.go", "errors.Join(err, f.fs.Remove(f.name))", "err"),
 			killers: by(statestore, "TestAFullDiskWithBlobFiles"),
 		},
+		{
+			name:    "lowest-level-raised",
+			breaks:  "the entries of the first release apply as they did",
+			changes: in("internal/protocol/protocol.go", "Lowest = Level1", "Lowest = Level8"),
+			killers: by("./shardctrler/internal/topology", "TestRecordsOfARelease"),
+		},
 	}
 }

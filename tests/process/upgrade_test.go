@@ -91,8 +91,8 @@ func TestFinishUpgrade(t *testing.T) {
 	c.Start(awayNode)
 	c.WaitReady(awayNode)
 	wait.NoError(t, func() error {
-		if s := c.statusAt(awayNode); s.Level != 1 || s.Next != protocol.Highest || len(s.WaitingFor) != 0 {
-			return fmt.Errorf("before finish the status is %+v, want level 1 and no node to wait for", s)
+		if s := c.statusAt(awayNode); s.Level != protocol.Serving || s.Next != protocol.Highest || len(s.WaitingFor) != 0 {
+			return fmt.Errorf("before finish the status is %+v, want the old level and no node to wait for", s)
 		}
 		return nil
 	})

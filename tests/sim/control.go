@@ -81,7 +81,7 @@ func (n *node) initCluster() {
 		n.w.fail("Assertion", "cannot open the first node's log: %v", err)
 		return
 	}
-	n.filesLevel = n.w.rollout.level
+	n.filesLevel = max(protocol.Serving, n.w.rollout.level)
 	key := raft.ReplicaKey{Group: raft.ConfigGroup, Replica: 1}
 	firstMembership := raft.Membership{Epoch: 1, Voters: []raft.Member{{Replica: 1, Node: 1}}}
 	err = store.Create(key, firstMembership)
@@ -100,7 +100,7 @@ func (n *node) initCluster() {
 func (n *node) initialise() {
 	p := &n.w.profile
 	command := ctrltest.Init{ClusterID: clusterID, Shards: uint64(p.shards), Replicas: uint64(p.replicas), Groups: uint64(p.groups),
-		ReplaceAfter: uint64(p.replaceAfter.Milliseconds()), First: n.registration(), Level: n.levels.Prepared()}
+		ReplaceAfter: uint64(p.replaceAfter.Milliseconds()), First: n.registration(), Level: n.w.rollout.level}
 	n.host.ProposeUrgent(raft.ConfigGroup, ctrltest.EncodeCommand(command), func(multiraft.Result) {})
 	n.schedule(100*time.Millisecond, func() {
 		if n.control.machine == nil || !n.control.machine.State().Initialised() {

@@ -17,7 +17,7 @@ import (
 // releases run the same code. A node with the old release does not use newer features, and
 // levelChecker verifies that it never receives their data.
 const (
-	oldRelease = 1
+	oldRelease = protocol.Serving
 	newRelease = protocol.Highest
 )
 
@@ -25,7 +25,7 @@ const (
 type rollout struct {
 	// release is the release that all nodes start with.
 	release uint32
-	// level is the feature level at which the cluster is created.
+	// level is the feature level at which the cluster is created. Below protocol.Serving, it raises itself.
 	level uint32
 	// installEvery is the mean interval between two changes of a node's release, or 0 for none.
 	installEvery time.Duration
@@ -40,8 +40,7 @@ type rollout struct {
 	selfCompletes bool
 }
 
-// drawRollout uses a separate random source, so that it does not affect the rest of a run that
-// stays at level 1.
+// drawRollout uses a separate random source, so that it does not affect the rest of a run.
 func drawRollout(seed uint64) rollout {
 	rng := rand.New(rand.NewPCG(seed, 0x6c6576656c))
 	pick := func(list ...int) int { return list[rng.IntN(len(list))] }
@@ -50,9 +49,9 @@ func drawRollout(seed uint64) rollout {
 	case n < 3:
 		return rollout{release: newRelease, level: newRelease}
 	case n < 6:
-		return rollout{release: uint32(pick(oldRelease, newRelease)), level: 1}
+		return rollout{release: uint32(pick(oldRelease, newRelease)), level: uint32(pick(protocol.Lowest, oldRelease))}
 	}
-	return rollout{release: oldRelease, level: 1, installEvery: ms(100, 300, 1000), rollbackPercent: pick(0, 10, 40), finishEvery: ms(100, 500, 2000)}
+	return rollout{release: oldRelease, level: oldRelease, installEvery: ms(100, 300, 1000), rollbackPercent: pick(0, 10, 40), finishEvery: ms(100, 500, 2000)}
 }
 
 var errStopped = errors.New("the process has stopped")
@@ -85,19 +84,16 @@ func (n *node) openLevels(proc *process) error {
 
 // groupsLevel is the feature level to which the node raises the groups that it leads.
 func (proc *process) groupsLevel() uint32 {
-	if proc.levels.Highest() == oldRelease || proc.control.shardMap == nil {
-		return oldRelease
+	if proc.control.shardMap == nil {
+		return protocol.Lowest
 	}
-	return min(max(proc.control.shardMap.Level, oldRelease), proc.levels.Prepared())
+	return min(proc.control.shardMap.Level, proc.levels.Prepared())
 }
 
-// followLevel prepares the node for the feature level in a shard map. The old release ignores
-// that field.
+// followLevel prepares the node for the feature level in a shard map.
 func (proc *process) followLevel(m *shardmap.Map) {
-	if proc.levels.Highest() > oldRelease {
-		if err := proc.levels.Prepare(m.Level); err != nil {
-			proc.fatalErr = err
-		}
+	if err := proc.levels.Prepare(m.Level); err != nil {
+		proc.fatalErr = err
 	}
 }
 
@@ -133,6 +129,8 @@ type levelChecker struct {
 	// firstIndexOfLevel holds the lowest log index at which each group is known to have reached a level. Only the
 	// level newRelease is recorded.
 	firstIndexOfLevel map[groupLevel]raft.Index
+	// servesFrom holds the lowest index at which each group's log has had a raise to protocol.Serving or above.
+	servesFrom map[raft.GroupID]raft.Index
 }
 
 // groupLevel is a group together with a feature level.
@@ -141,27 +139,32 @@ type groupLevel struct {
 	level uint32
 }
 
-func newLevelChecker(w *world) levelChecker { return levelChecker{w, make(map[groupLevel]raft.Index)} }
+func newLevelChecker(w *world) levelChecker {
+	return levelChecker{w, make(map[groupLevel]raft.Index), make(map[raft.GroupID]raft.Index)}
+}
 
-// These are the highest command kinds that the old release (0.1.0) knows, for the config group and for other groups.
-// The second byte of a command is its kind.
+// These are the kinds of commands that a group of data takes below protocol.Serving. The second byte of a command is its
+// kind.
 const (
-	lastConfigCommand = 19
-	lastGroupCommand  = 21
+	birthCommand = 2
+	timeCommand  = 3
+	raiseCommand = 22
 )
 
-// checkEntry checks that a node's release knows the commands of an entry that it applies.
+// checkEntry checks that a group takes only the entries that lead to protocol.Serving until it has that level.
 func (c *levelChecker) checkEntry(n *node, group raft.GroupID, e multiraft.Applied) {
-	kindMax := byte(lastGroupCommand)
-	if group == raft.ConfigGroup {
-		kindMax = lastConfigCommand
-	}
 	for _, command := range e.Commands {
 		if group == raft.ConfigGroup {
 			c.checkRaise(command)
+			continue
 		}
-		if command[1] > kindMax && n.filesLevel == oldRelease {
-			c.w.fail("Feature Levels", "node %d applies entry %d of group %d with a command %d, but its files are not prepared for that", n.num, e.Index, group, command[1])
+		servesFrom, wasRaised := c.servesFrom[group]
+		switch kind := command[1]; {
+		case wasRaised && servesFrom <= e.Index, kind == birthCommand, kind == timeCommand:
+		case kind == raiseCommand && command[2] >= protocol.Serving:
+			c.servesFrom[group] = e.Index
+		default:
+			c.w.fail("Feature Levels", "node %d applies entry %d of group %d with a command %d, but the group does not serve yet", n.num, e.Index, group, kind)
 		}
 	}
 }

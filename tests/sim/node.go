@@ -130,7 +130,7 @@ func (w *world) newNode() *node {
 	n := &node{
 		w: w, num: num, name: fmt.Sprintf("n%d", num), randomID: fmt.Sprintf("random-%d", num),
 		addr: fmt.Sprintf("10.0.0.%d:7000", num), log: logstore.NewModel(), states: statestore.NewModel(),
-		release: w.rollout.release, filesLevel: protocol.Lowest,
+		release: w.rollout.release, filesLevel: protocol.Serving,
 	}
 	if d := int64(w.profile.drift); d > 0 {
 		n.drift = w.rng.Int64N(2*d+1) - d

@@ -145,11 +145,6 @@ func (u upgradeSteps) AskLevels(_ context.Context, nodes []raft.NodeID, level ui
 // prepareLevel handles the PrepareLevel RPC. The node may crash after it has prepared its files,
 // but before it responds.
 func (n *node) prepareLevel(level uint32) (a shardctrler.LevelAnswer) {
-	// The old release does not have this RPC.
-	if n.levels.Highest() == oldRelease {
-		a.Answer = &flotillav1.PrepareLevelResponse{Highest: oldRelease, Prepared: oldRelease}
-		return a
-	}
 	a.Err = n.levels.Prepare(level)
 	if a.Err != nil {
 		return a

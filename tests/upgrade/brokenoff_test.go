@@ -5,14 +5,12 @@ package upgrade
 import (
 	"encoding/json"
 	"fmt"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
@@ -33,14 +31,9 @@ func (c *mixedCluster) upgradeStatus() (s upgradeStatus) {
 	return s
 }
 
-// checkFinishRefused checks that upgrade finish fails with a message that names the blocking node, and changes nothing. If the
-// given level is already the highest, there is nothing to finish, and the command must succeed.
+// checkFinishRefused checks that upgrade finish fails with a message that names the blocking node, and changes nothing.
 func (c *mixedCluster) checkFinishRefused(level uint32, blockingNode string) {
 	c.t.Helper()
-	if level == protocol.Highest {
-		c.MustRun("upgrade", "finish")
-		return
-	}
 	_, stderr, code := c.Run("upgrade", "finish", "--timeout", "5s")
 	if code == 0 || !strings.Contains(stderr, blockingNode) {
 		c.t.Errorf("upgrade finish: exit %d, want a refusal that names %s: %s", code, blockingNode, stderr)
@@ -57,15 +50,11 @@ func (c *mixedCluster) checkFinishRefused(level uint32, blockingNode string) {
 // prepared its files for the new level. In each case the cluster must serve and say what it is waiting for, and the
 // upgrade must be able to complete.
 //
-// If a node is then started with the old release, it must say that it needs a newer one. The exception is a release
-// with the current feature level, which must run.
+// If a node is then started with the old release, it must say that it needs a newer one. The nodes have the
+// indexes 0 to 4, and the names n1 to n5.
 func TestBrokenOff(t *testing.T) {
 	t.Parallel()
-	forEachRelease(t, func(t *testing.T, r releases.Release) { runInterruptedUpgrade(t, releasedBuild(t, r), currentBuild(t)) })
-}
-
-// runInterruptedUpgrade runs TestBrokenOff for one release. The nodes have the indexes 0 to 4, and the names n1 to n5.
-func runInterruptedUpgrade(t *testing.T, old, current build) {
+	old, current := releasedBuild(t, releases.Latest()), currentBuild(t)
 	c := newCluster(t, []build{old, old, old, old, old}, cluster.Shape{Shards: 16, Groups: 3})
 	data := newTestData(c, 16 /* shards */)
 	data.write()
@@ -90,15 +79,9 @@ func runInterruptedUpgrade(t *testing.T, old, current build) {
 	c.WaitReady(3)
 	c.waitHealthy()
 
-	if old.level < current.level {
-		c.finishWithKills(old, data)
-		c.wantStartRefused(old, 0)
-		c.checkNewNodeRefused(old)
-	} else {
-		c.MustRun("upgrade", "finish")
-		c.restart(0, old)
-		c.waitHealthy()
-	}
+	c.finishWithKills(old, data)
+	c.wantStartRefused(old, 0)
+	c.checkNewNodeRefused(old)
 	c.restart(0, current)
 	c.waitHealthy()
 	data.check()
@@ -136,10 +119,7 @@ func (c *mixedCluster) waitFirstPrepared(level uint32) int {
 	c.t.Helper()
 	first := -1
 	wait.For(c.t, "a node prepares its files", func() bool {
-		first = slices.IndexFunc(c.Nodes, func(n *cluster.Node) bool {
-			text, err := os.ReadFile(filepath.Join(n.DataDir, "log", "FORMAT"))
-			return err == nil && !strings.HasPrefix(string(text), fmt.Sprintf("flotilla logstore %d", level))
-		})
+		first = slices.IndexFunc(c.RunningNodes(), func(i int) bool { return c.filesLevel(i) > level })
 		return first >= 0
 	})
 	return first

@@ -13,11 +13,11 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-// TestContendedHistoriesOnMixedNodes runs the load of package contended with nodes of 0.7.0, which know neither bundles
-// nor stale fetches. It uses the Redis ports of both builds. Each build leads all groups for a while, and then they share
+// TestContendedHistoriesOnMixedNodes runs the load of package contended with nodes of the last release.
+// It uses the Redis ports of both builds. Each build leads all groups for a while, and then they share
 // them. Meanwhile hot shards move, and leaders are killed.
 func TestContendedHistoriesOnMixedNodes(t *testing.T) {
-	old := releasedBuild(t, releases.Named("0.7.0"))
+	old := releasedBuild(t, releases.Latest())
 	const oldNode, newNode, otherOldNode = 0, 1, 2
 	const firstGroup = 2
 	c := newCluster(t, []build{old, currentBuild(t), old}, cluster.Shape{Shards: 16, Groups: 3})

@@ -164,9 +164,11 @@ func (d *testData) writeCollections() {
 		}
 	}
 	d.run("EXPIRE", "hash-3", 3600)
+	d.run("SADD", "numbers", 30, -2, 1000, 7) // Earlier releases store these in another order.
 	d.remember([][]any{
 		{"HLEN", "hash-5000"}, {"HMGET", "hash-5000", "member-0", "member-4999"}, {"HGETALL", "hash-3"}, {"LRANGE", "list-5000", 0, -1}, {"SCARD", "set-5000"}, {"SMISMEMBER", "set-5000", "member-77", "none"},
 		{"ZRANGE", "sorted-5000", 0, -1, "WITHSCORES"}, {"ZRANK", "sorted-5000", "member-4321"}, {"XRANGE", "stream-5000", "-", "+"}, {"EXPIRETIME", "hash-3"},
+		{"SMISMEMBER", "numbers", -2, 7, 8, 30, 1000},
 	}...)
 }
 

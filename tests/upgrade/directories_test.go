@@ -49,8 +49,18 @@ func TestDirectories(t *testing.T) {
 		}
 		c.waitHealthy()
 		c.checkReplicasEqual()
+		c.tryCommands(0, "hello")
+		c.explainFirstDecision()
 		c.finishAndVerify()
 	})
+}
+
+// explainFirstDecision checks that a decision of the release that has created the cluster can be shown.
+func (c *mixedCluster) explainFirstDecision() {
+	c.t.Helper()
+	if text := c.MustRun("explain", "decision", "1"); text == "" {
+		c.t.Error("explain decision has printed nothing")
+	}
 }
 
 // join adds a node, and returns as soon as it has a replica.

@@ -16,15 +16,14 @@ import (
 // TestReleasesShareALock has an old and a new client increment a counter under one lock. It runs on old nodes and on
 // new nodes.
 func TestReleasesShareALock(t *testing.T) {
-	forEachRelease(t, func(t *testing.T, r releases.Release) {
-		if r.Level < 4 {
-			t.Skip("the release has no locks")
-		}
-		programs := []string{r.BuildProgram(t, filepath.Join(releases.Root(t), "tests/upgrade/testdata/locks")), currentProgram(t, "locks")}
-		for _, b := range []build{releasedBuild(t, r), currentBuild(t)} {
-			t.Run(b.name, func(t *testing.T) { shareALock(t, b, programs) })
-		}
-	})
+	r := releases.Latest()
+	if r.Level < 4 {
+		t.Skip("the release has no locks")
+	}
+	programs := []string{r.BuildProgram(t, filepath.Join(releases.Root(t), "tests/upgrade/testdata/locks")), currentProgram(t, "locks")}
+	for _, b := range []build{releasedBuild(t, r), currentBuild(t)} {
+		t.Run(b.name, func(t *testing.T) { shareALock(t, b, programs) })
+	}
 }
 
 func shareALock(t *testing.T, b build, programs []string) {

@@ -28,17 +28,16 @@ var readCommands = [][]string{
 // Clients of both builds run continuously while shards move, one node of each build is killed with -9, and a fourth
 // node joins and leaves. The commands of both builds must work at each node.
 func TestMixed(t *testing.T) {
-	forEachRelease(t, func(t *testing.T, r releases.Release) {
-		old, current := releasedBuild(t, r), currentBuild(t)
-		programs := []string{loadProgram(t, r), currentProgram(t, "load")}
-		mixtures := [][]build{{current, old, old}, {old, current, current}, {old, current, old}, {current, old, current}}
-		if !*allMixtures {
-			mixtures = mixtures[:1]
-		}
-		for _, builds := range mixtures {
-			t.Run(builds[0].name+","+builds[1].name+","+builds[2].name, func(t *testing.T) { runMixedCluster(t, programs, builds, old, current) })
-		}
-	})
+	r := releases.Latest()
+	old, current := releasedBuild(t, r), currentBuild(t)
+	programs := []string{loadProgram(t, r), currentProgram(t, "load")}
+	mixtures := [][]build{{current, old, old}, {old, current, current}, {old, current, old}, {current, old, current}}
+	if !*allMixtures {
+		mixtures = mixtures[:1]
+	}
+	for _, builds := range mixtures {
+		t.Run(builds[0].name+","+builds[1].name+","+builds[2].name, func(t *testing.T) { runMixedCluster(t, programs, builds, old, current) })
+	}
 }
 
 func runMixedCluster(t *testing.T, programs []string, builds []build, old, current build) {

@@ -29,14 +29,11 @@ func movedValue(i int) []byte {
 	return value
 }
 
-// TestMovesThroughAnUpgrade passes single moves between leaders of a recent release and of this build, during the copy and
+// TestMovesThroughAnUpgrade passes single moves between leaders of the last release and of this build, during the copy and
 // during the verification. It rolls a cluster back during a move, and finishes the upgrade during another. Clients of the
 // release write and delete keys of the moving shard throughout.
 func TestMovesThroughAnUpgrade(t *testing.T) {
-	forRecentReleases(t, testMovesThroughAnUpgrade)
-}
-
-func testMovesThroughAnUpgrade(t *testing.T, release releases.Release) {
+	release := releases.Latest()
 	old, current := releasedBuild(t, release), currentBuild(t)
 	const oldNode, newNode = 0, 1
 	c := newCluster(t, []build{old, current, current}, cluster.Shape{Shards: 2, Groups: 2})

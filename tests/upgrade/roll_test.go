@@ -3,12 +3,10 @@
 package upgrade
 
 import (
-	"strings"
 	"testing"
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
@@ -16,12 +14,12 @@ import (
 
 // TestRoll upgrades three nodes from the newest release one by one, and finishes the upgrade. Meanwhile clients of
 // that release write continuously, and shards move. No request may fail, nothing may be lost, and all replicas must
-// end up equal. Before the upgrade, the current client runs against the old nodes.
+// end up equal.
 func TestRoll(t *testing.T) {
 	newest := releases.Latest()
 	r := beginRoll(t, releasedBuild(t, newest), loadProgram(t, newest))
 	r.rollTo(currentBuild(t))
-	r.finish()
+	r.MustRun("upgrade", "finish")
 	r.check()
 }
 
@@ -31,19 +29,13 @@ type rollingUpgrade struct {
 	clients   *processes.Process
 	redisLoad *redisLoad
 	mover     *shardMover
-	hasUser   bool
 }
-
-// usersLevel is the feature level that introduced users.
-const usersLevel = protocol.Level3
 
 func beginRoll(t *testing.T, old build, program string) *rollingUpgrade {
 	const shards = 32
 	c := newCluster(t, []build{old, old, old}, cluster.Shape{Shards: shards, Groups: 4})
 	r := &rollingUpgrade{mixedCluster: c, clients: c.startLoad(program), redisLoad: c.startRedisLoad(), mover: c.startMoves(shards, []uint64{2, 3, 4, 5})}
-	if old.level >= usersLevel {
-		r.createUser()
-	}
+	r.createUser()
 	return r
 }
 
@@ -53,12 +45,7 @@ func (r *rollingUpgrade) rollTo(b build) {
 	for i := range r.Nodes {
 		r.replace(i, b)
 		r.waitHealthy()
-		switch {
-		case r.hasUser:
-			r.checkUser(i)
-		case b.level >= usersLevel:
-			r.checkUsersRefused(i)
-		}
+		r.checkUser(i)
 	}
 }
 
@@ -70,15 +57,6 @@ func (r *rollingUpgrade) replace(i int, b build) {
 	r.restart(i, b)
 	// With TLS, go-redis would notice only at its next command that the node has closed the old connection.
 	r.redisLoad.counters[i].client = r.redisLoad.connect(i)
-}
-
-// finish finishes the upgrade, and creates a user if there is none yet.
-func (r *rollingUpgrade) finish() {
-	r.t.Helper()
-	r.MustRun("upgrade", "finish")
-	if !r.hasUser {
-		r.createUser()
-	}
 }
 
 func (r *rollingUpgrade) check() {
@@ -95,7 +73,6 @@ func (r *rollingUpgrade) createUser() {
 	if err := r.Redis(0).ACLSetUser(r.t.Context(), "app", "on", ">secret", "~app:*", "+@all").Err(); err != nil {
 		r.t.Fatalf("ACL SETUSER: %v", err)
 	}
-	r.hasUser = true
 }
 
 // checkUser checks that a node knows the user and enforces its rights.
@@ -104,15 +81,5 @@ func (r *rollingUpgrade) checkUser(i int) {
 	app := r.RedisWith(redis.Options{Addr: r.RESP(i), Username: "app", Password: "secret"})
 	if ownKeyErr, otherKeyErr := app.Set(r.t.Context(), "app:1", i, 0).Err(), app.Get(r.t.Context(), "other").Err(); ownKeyErr != nil || !redis.HasErrorPrefix(otherKeyErr, "NOPERM") {
 		r.t.Errorf("the user at %s: %v for its own key, %v for another; want no error and NOPERM", r.Nodes[i].Name, ownKeyErr, otherKeyErr)
-	}
-}
-
-// checkUsersRefused checks that an upgraded node refuses to create a user and names the command to run first, whichever
-// build leads the config group.
-func (r *rollingUpgrade) checkUsersRefused(i int) {
-	r.t.Helper()
-	err := r.Redis(i).ACLSetUser(r.t.Context(), "app", "on").Err()
-	if err == nil || !strings.Contains(err.Error(), "run flotilla upgrade finish") {
-		r.t.Errorf("ACL SETUSER at %s before the upgrade is finished returned %v, want advice to finish it", r.Nodes[i].Name, err)
 	}
 }

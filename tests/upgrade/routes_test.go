@@ -17,10 +17,7 @@ import (
 // TestRoutesThroughAnUpgrade follows a shard with a client that sends no requests, while only old nodes, some, and
 // none run.
 func TestRoutesThroughAnUpgrade(t *testing.T) {
-	forRecentReleases(t, testRoutesThroughAnUpgrade)
-}
-
-func testRoutesThroughAnUpgrade(t *testing.T, release releases.Release) {
+	release := releases.Latest()
 	old := releasedBuild(t, release)
 	c := newCluster(t, []build{old, old, old}, cluster.Shape{Shards: 4, Groups: 2})
 	kv := c.Client()

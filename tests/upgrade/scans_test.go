@@ -11,21 +11,17 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-// TestScansThroughAnUpgrade runs testdata/scans with the client of a recent release and with the current one. They scan
+// TestScansThroughAnUpgrade runs testdata/scans with the client of the last release and with the current one. They scan
 // old nodes, mixed nodes, and new nodes before and after the upgrade is finished. Shards move throughout, and nodes are killed
 // with -9. No scan may fail or return a wrong result.
 func TestScansThroughAnUpgrade(t *testing.T) {
-	forRecentReleases(t, testScansThroughAnUpgrade)
-}
-
-func testScansThroughAnUpgrade(t *testing.T, release releases.Release) {
+	release := releases.Latest()
 	const shards = 64
 	old, current := releasedBuild(t, release), currentBuild(t)
 	oldProgram, newProgram := release.BuildProgram(t, filepath.Join(releases.Root(t), "tests/upgrade/testdata/scans")), currentProgram(t, "scans")
@@ -41,9 +37,6 @@ func testScansThroughAnUpgrade(t *testing.T, release releases.Release) {
 		c.WaitReady(i)
 		c.waitHealthy()
 		s.waitForRounds()
-		if old.level < protocol.Level6 {
-			c.checkReverseRefused()
-		}
 	}
 	c.waitSuccess("upgrade", "finish")
 	s.start(newProgram, "-reverse")
@@ -148,18 +141,4 @@ func (c *mixedCluster) checkRedisListsKeys(node int) {
 		}
 		return nil
 	})
-}
-
-// checkReverseRefused checks that a scan backwards fails, because an old node would return the lowest keys instead.
-func (c *mixedCluster) checkReverseRefused() {
-	c.t.Helper()
-	kv := c.Client()
-	defer kv.Close()
-	var scanErr error
-	for _, err := range kv.Scan(c.t.Context(), client.Reverse(), client.Limit(1)) {
-		scanErr = err
-	}
-	if !errors.Is(scanErr, client.ErrInvalid) {
-		c.t.Errorf("before the upgrade is finished, a scan backwards ends with the error %v, want ErrInvalid", scanErr)
-	}
 }

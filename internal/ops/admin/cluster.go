@@ -6,10 +6,13 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	levels "github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // Status returns the cluster's status. If shards is true, it includes each shard.
@@ -54,9 +57,21 @@ func groupsOn(m *flotillav1.ShardMap, node uint64) (groups []uint64) {
 	return groups
 }
 
-// Map reads the current shard map from the config group.
+// Map reads the current shard map from the config group. If the cluster is still raising itself to the lowest feature
+// level that this build works with, Map waits for that, but no longer than CallTimeout.
 func (c *Client) Map(ctx context.Context) (*flotillav1.ShardMap, error) {
-	return Call(ctx, c, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{Linearizable: true, AnyHash: true})
+	for deadline := time.Now().Add(CallTimeout); ; {
+		m, err := Call(ctx, c, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{Linearizable: true, AnyHash: true})
+		if err != nil {
+			return nil, err
+		}
+		if err = levels.CheckServing(m.Level); err == nil {
+			return m, nil
+		}
+		if time.Now().After(deadline) || tick.Sleep(ctx, 200*time.Millisecond) != nil {
+			return nil, err
+		}
+	}
 }
 
 // Node looks up a node by ID or name in the current shard map.

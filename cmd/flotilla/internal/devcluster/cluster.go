@@ -146,6 +146,7 @@ func (c *cluster) nodeOptions(i int) node.Options {
 		HTTPListen:   o.addr(i, httpOffset),
 		EtcdListen:   etcd,
 		Join:         join,
+		UpgradeData:  true,
 		Memory:       o.Memory,
 		SharedBy:     len(c.slots),
 		OpenFiles:    node.OpenFilesLimit() / len(c.slots),

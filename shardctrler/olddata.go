@@ -1,0 +1,164 @@
+package shardctrler
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// A cluster whose data is below protocol.Serving raises itself. Each step can be repeated after a crash:
+//
+//  1. A node with such files starts no replica, and asks the other members for their levels. While it waits, it can go
+//     back to its old release. See mayRaiseFiles.
+//  2. It prepares its files, and starts its replicas. From then on it refuses builds that lack the level.
+//  3. The leader of the config group commits the level. Until then it takes no order and runs no planner.
+//  4. The leaders of the other groups see the level in the shard map, and commit it.
+//
+// A leader of release 0.8.0 takes step 3 only if all members answer, and serves at the old level meanwhile. So a node
+// of this build leaves the lead of groups to such nodes; see yieldOldGroups.
+
+// oldDataPause is the time between two rounds of questions to the members.
+const oldDataPause = 500 * time.Millisecond
+
+// errBelowServing refuses a command that the config group takes only at protocol.Serving. Callers retry.
+var errBelowServing = status.Errorf(codes.Unavailable, "the cluster is being raised to feature level %d", protocol.Serving)
+
+// isAllowedBelowServing reports whether the config group takes a command at any level.
+func isAllowedBelowServing(command topology.Command) bool {
+	switch command.(type) {
+	case topology.Init, topology.TakeOver, topology.RaiseLevel:
+		return true
+	}
+	return false
+}
+
+// StartOnOldData replaces Attach and Start on a node whose files are below protocol.Serving. In the background, it waits
+// until the node may prepare them, and calls open. That function must prepare the files, call Attach and report whether it
+// has succeeded. If isForced is set, the node does not wait for members that are silent.
+func (c *Controller) StartOnOldData(isForced bool, open func() bool) {
+	c.running.Go(func() {
+		if c.awaitMembers(c.ctx, isForced) && open() {
+			c.Start()
+		}
+	})
+}
+
+// awaitMembers returns true as soon as this node may prepare its files, or false if ctx ends first.
+func (c *Controller) awaitMembers(ctx context.Context, isForced bool) bool {
+	defer c.oldDataWait.Store(nil)
+	m := c.maps.Current()
+	if m == nil { // The node has stopped during its registration, so it has no replica.
+		return true
+	}
+	for ctx.Err() == nil {
+		members := survey(ctx, newLevelSurvey(m, nil), localUpgradeSteps{c}).nodes
+		mayRaise, waitingFor := mayRaiseFiles(members, isForced)
+		if mayRaise {
+			c.logger.Info("upgrading the data of an earlier release", "level", protocol.Serving)
+			return true
+		}
+		if last := c.oldDataWait.Swap(&waitingFor); last == nil || *last != waitingFor {
+			c.logger.Warn("the data is of an earlier release, and no replica runs yet", "waiting_for", waitingFor)
+		}
+		sleep(ctx, oldDataPause)
+	}
+	return false
+}
+
+// mayRaiseFiles decides whether a node prepares its files for protocol.Serving, which ends its way back. It does so if
+// that cuts off no member, or if another member has already decided it. Otherwise it says what it waits for.
+func mayRaiseFiles(members []*surveyedNode, isForced bool) (mayRaise bool, waitingFor string) {
+	var old, silent []string
+	for _, n := range members {
+		switch {
+		case n.response == nil:
+			silent = append(silent, n.name)
+		case n.response.Prepared >= protocol.Serving:
+			return true, ""
+		case n.response.Highest < protocol.Serving:
+			old = append(old, n.name)
+		}
+	}
+	slices.Sort(old)
+	slices.Sort(silent)
+	release := protocol.Release(protocol.Serving)
+	switch {
+	case len(old) > 0:
+		return false, fmt.Sprintf("the nodes with a release before %s (%s): stop all nodes and start them with this release, "+
+			"or upgrade node by node to %[1]s first", release, strings.Join(old, ", "))
+	case len(silent) > 0 && !isForced:
+		return false, fmt.Sprintf("the other nodes (%s), to upgrade data from before release %s: start them with this release. "+
+			"If one is lost, restart this node with --upgrade-data", strings.Join(silent, ", "), release)
+	}
+	return true, ""
+}
+
+// raiseToServing returns the command with which the config group's leader raises a cluster that is below protocol.Serving.
+// It lists silent members too. Waiting for them could last for ever, because only the planner can remove a node. This
+// is safe: the leader refuses builds that lack the level, and any other node prepares its files when it sees the map.
+func raiseToServing(in TurnInput) topology.RaiseLevel {
+	command := topology.RaiseLevel{Level: protocol.Serving, By: fmt.Sprintf("node %d, which serves at no lower level", in.Self)}
+	var silent []raft.NodeID
+	for _, n := range in.State.Nodes {
+		if n.State == shardmap.NodeRemoved {
+			continue
+		}
+		command.Nodes = append(command.Nodes, n.ID)
+		if n.ID != in.Self && !in.Alive(n.ID) {
+			silent = append(silent, n.ID)
+		}
+	}
+	if len(silent) > 0 {
+		command.By += fmt.Sprintf("; silent nodes: %v", silent)
+	}
+	return command
+}
+
+// yieldOldGroups hands the groups that this node leads to nodes of an earlier release, until the cluster has
+// protocol.Serving. Those nodes can serve them meanwhile, and this one cannot. It keeps the config group, which it raises.
+func (c *Controller) yieldOldGroups(ctx context.Context) {
+	for ctx.Err() == nil {
+		changed, m := c.maps.Changed(), c.maps.Current()
+		if m == nil {
+			sleep(ctx, time.Hour, changed)
+			continue
+		}
+		if m.Level >= protocol.Serving {
+			return
+		}
+		sleep(ctx, oldDataPause, changed)
+		_, host, _ := c.parts()
+		if c.maps.Current().Level < protocol.Serving && host != nil {
+			c.yieldGroups(ctx, host, m)
+		}
+	}
+}
+
+func (c *Controller) yieldGroups(ctx context.Context, host Groups, m *shardmap.Map) {
+	led := slices.DeleteFunc(host.Statuses(), func(g GroupStatus) bool { return !g.IsLeader || g.Group == raft.ConfigGroup })
+	if len(led) == 0 {
+		return
+	}
+	responses := make(map[raft.NodeID]*flotillav1.PrepareLevelResponse)
+	for _, n := range survey(ctx, newLevelSurvey(m, nil), localUpgradeSteps{c}).nodes {
+		responses[n.id] = n.response
+	}
+	for _, g := range led {
+		for _, voter := range g.Membership.Voters {
+			if responses[voter.Node].GetHighest() == protocol.Serving && host.Transfer(g.Group, voter.Replica) == nil {
+				break
+			}
+		}
+	}
+}
