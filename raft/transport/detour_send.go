@@ -12,7 +12,6 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/internal/detour"
 )
@@ -64,11 +63,6 @@ func newDetourSender(main *batchStream, pair uint64) *detourSender {
 
 // offer returns the route of a message. If that is the detour, it queues the message and returns the number of its stub.
 func (d *detourSender) offer(m *raft.Message) (route detour.Route, stub uint64) {
-	t, p := d.main.pc.t, d.main.pc.p
-	// A peer of an earlier release would take the detour for a new main stream.
-	if min(t.opts.Levels.Prepared(), p.highestLevel.Load()) < protocol.Level7 {
-		return detour.Main, 0
-	}
 	if route := d.chooser.Choose(m); route != detour.Detour {
 		return route, 0
 	}

@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -24,12 +23,12 @@ type detourLab struct {
 	refusesDials atomic.Bool
 }
 
-func inDetourLab(t *testing.T, level uint32, limits Limits, test func(*detourLab)) {
+func inDetourLab(t *testing.T, limits Limits, test func(*detourLab)) {
 	bubble.Test(t, func(t *testing.T) {
 		l := &detourLab{T: t, network: memnet.New()}
 		l.network.SetRateLimit(hostA, hostB, 1e6)
 		l.a, l.b = startOnNetwork(t, l.network, func(o *Options) {
-			o.Levels, o.Limits = protocol.NewLevels(protocol.Level7, level, nil), limits
+			o.Limits = limits
 			dial := o.Dial
 			o.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 				if l.refusesDials.Load() {
@@ -69,7 +68,7 @@ func (l *detourLab) wantAfter(d time.Duration, want ...raft.Index) {
 
 // The large entry takes longer than a silent detour may.
 func TestSmallEntriesAndPingsPassALargeEntry(t *testing.T) {
-	inDetourLab(t, protocol.Level7, Limits{}, func(l *detourLab) {
+	inDetourLab(t, Limits{}, func(l *detourLab) {
 		l.send(2, 1, 3e6)
 		l.send(2, 2, 10)
 		l.send(3, 100, 10)
@@ -82,20 +81,12 @@ func TestSmallEntriesAndPingsPassALargeEntry(t *testing.T) {
 	})
 }
 
-func TestThereIsNoDetourBeforeTheUpgradeIsFinished(t *testing.T) {
-	inDetourLab(t, protocol.Level6, Limits{}, func(l *detourLab) {
-		l.send(2, 1, 500_000)
-		l.send(3, 100, 10)
-		l.wantAfter(time.Second, 1, 100)
-	})
-}
-
 func TestAFailedDetourIsReplaced(t *testing.T) {
 	for name, fail := range map[string]func(*memnet.Network, string, string) bool{
 		"reset": (*memnet.Network).ResetBusiest, "silent": (*memnet.Network).SilenceBusiest,
 	} {
 		t.Run(name, func(t *testing.T) {
-			inDetourLab(t, protocol.Level7, Limits{}, func(l *detourLab) {
+			inDetourLab(t, Limits{}, func(l *detourLab) {
 				for range 2 {
 					l.send(2, 1, 5e6) // It fills the socket's buffer.
 					l.wantAfter(200 * time.Millisecond)
@@ -114,7 +105,7 @@ func TestAFailedDetourIsReplaced(t *testing.T) {
 }
 
 func TestLargeEntriesArriveIfNoDetourOpens(t *testing.T) {
-	inDetourLab(t, protocol.Level7, Limits{}, func(l *detourLab) {
+	inDetourLab(t, Limits{}, func(l *detourLab) {
 		l.refusesDials.Store(true)
 		for range 2 {
 			l.send(2, 1, 500_000)
@@ -131,7 +122,7 @@ func TestLargeEntriesArriveIfNoDetourOpens(t *testing.T) {
 }
 
 func TestTheQueueOfADetourDropsNewMessages(t *testing.T) {
-	inDetourLab(t, protocol.Level7, Limits{QueueBytes: 320_000}, func(l *detourLab) {
+	inDetourLab(t, Limits{QueueBytes: 320_000}, func(l *detourLab) {
 		// All are sent while the detour connects.
 		for i := range raft.Index(4) {
 			l.send(2, i+1, 100_000)
@@ -147,7 +138,7 @@ func TestTheQueueOfADetourDropsNewMessages(t *testing.T) {
 }
 
 func TestAReceiverHoldsOnlyAQueueOfMessages(t *testing.T) {
-	inDetourLab(t, protocol.Level7, Limits{QueueBytes: 10_000}, func(l *detourLab) {
+	inDetourLab(t, Limits{QueueBytes: 10_000}, func(l *detourLab) {
 		l.send(2, 1, 500_000)
 		time.Sleep(time.Microsecond) // The queue has no room for a heartbeat beside it.
 		for i := range raft.Index(4) {

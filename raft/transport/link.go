@@ -171,11 +171,7 @@ func (l *link) handlePing(now time.Time, p ping, suspectAfter time.Duration) (ne
 	l.diskFull = p.diskFull
 	l.finderOpen = p.finderOpen
 	l.peerRequestedPace = p.requestedPace
-	l.legacy = p.requestedPace == paceUnspecified
 	l.isWatcher = p.isWatcher
-	if l.legacy {
-		l.peerRequestedPace = paceQuick
-	}
 	confirms, slowRoundTrip := l.handleEcho(now, p)
 	isStillReceiving := p.receiving && l.up
 	if l.pace != paceNone && (confirms || isStillReceiving) {

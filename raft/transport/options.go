@@ -81,7 +81,8 @@ type Limits struct {
 	// QueueMessages and QueueBytes limit the queue of messages to one peer. When
 	// it is full, the oldest messages are dropped. The defaults are 65,536 and 32
 	// MiB. That is enough for an election in every group of a node, and for more
-	// entries than a busy leader may have in flight.
+	// entries than a busy leader may have in flight. Large entries have a second
+	// queue with the same limits.
 	QueueMessages int
 	QueueBytes    int
 	// AllQueuesBytes limits the queues to all peers together. Beyond it, a queue that has more than an equal share

@@ -6,9 +6,7 @@ import "time"
 type pace uint32
 
 const (
-	// paceUnspecified is sent by earlier versions, which always need paceQuick.
-	paceUnspecified pace = iota
-	paceNone
+	paceNone pace = iota + 1
 	paceSlow
 	paceQuick
 )
@@ -35,8 +33,6 @@ type pacing struct {
 	askedUntil time.Time
 	// peerRequestedPace is the pace that the peer requests.
 	peerRequestedPace pace
-	// legacy is true if the peer's last ping had paceUnspecified.
-	legacy bool
 
 	// requestedPace is the pace that our pings request.
 	requestedPace pace

@@ -18,8 +18,6 @@ type pingPolicy struct {
 	partners map[raft.NodeID]bool
 	// isWatcher is true if this node is the watcher.
 	isWatcher bool
-	// legacy is true if any peer runs an earlier version that does not negotiate the pace.
-	legacy bool
 	// silentPeers lists the peers that do not answer. The slice is replaced, never modified.
 	silentPeers []raft.NodeID
 	// roster is the latest roster that this node has built or received, or nil.
@@ -35,11 +33,9 @@ type roster struct {
 }
 
 // wantedPaceLocked returns the pace at which this node wants to ping a peer.
-// Earlier versions do not support rosters, so all nodes ping each other while
-// any node runs such a version.
 func (c *pingPolicy) wantedPaceLocked(node raft.NodeID) pace {
 	switch {
-	case c.partners == nil || c.partners[node] || c.legacy:
+	case c.partners == nil || c.partners[node]:
 		return paceQuick
 	case c.isWatcher:
 		return paceSlow
@@ -99,7 +95,6 @@ func (t *Transport) publishSurvey(s survey) {
 	t.lateness.Store(int64(s.lateness))
 	c := &t.policy
 	c.mu.Lock()
-	legacyChanged := c.legacy != s.legacy
 	silentChanged := !slices.Equal(c.silentPeers, s.silentPeers)
 	rosterChanged := false
 	c.silentPeers = s.silentPeers
@@ -113,9 +108,6 @@ func (t *Transport) publishSurvey(s survey) {
 		c.roster = s.roster
 	}
 	c.mu.Unlock()
-	if legacyChanged {
-		t.updatePolicy(func(c *pingPolicy) { c.legacy = s.legacy })
-	}
 	if rosterChanged || silentChanged {
 		for _, p := range *t.peers.Load() {
 			if rosterChanged || p.state().isWatcher {

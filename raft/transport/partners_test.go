@@ -101,22 +101,6 @@ func TestAMessageOrALivenessQueryWakesAnIdleConnection(t *testing.T) {
 	})
 }
 
-// A node of an earlier version needs pings at the full rate, and sends no roster. So all nodes must become partners.
-func TestBesideAnEarlierVersionAllArePartners(t *testing.T) {
-	loopback.Virtual(t, func(t *testing.T) {
-		nodes, _ := startUnpartnered(t, 3)
-		a := nodes[0]
-		nodes[1].stop()
-		for seq := range uint64(30) {
-			a.handlePing(envelope{from: 2, boot: 1}, ping{boot: 1, seq: seq + 1, requestedPace: paceUnspecified}, nil)
-			time.Sleep(100 * ms)
-		}
-		if pace := a.peer(2).state().pace; pace != paceQuick || !a.Alive(3) {
-			t.Errorf("the pace with the old node is %d, and the third one is alive: %t; want the quick pace and a live node", pace, a.Alive(3))
-		}
-	})
-}
-
 // Node 1 watches all nodes, nodes 2 and 3 are partners, and node 4 pings nobody. Node 4 must learn from node 1 which
 // nodes serve.
 func TestTheWatcherReportsWhichNodesServe(t *testing.T) {

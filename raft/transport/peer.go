@@ -105,8 +105,8 @@ func (p *peer) activity() (active, idle <-chan struct{}) {
 
 // peerState is a copy of a peer's liveness state.
 type peerState struct {
-	pace                          pace
-	up, silent, legacy, isWatcher bool
+	pace                  pace
+	up, silent, isWatcher bool
 	// serves is true if the peer is up, has its finder port open, and is not about to stop.
 	serves bool
 	roster *roster
@@ -120,7 +120,7 @@ func (p *peer) state() peerState {
 
 func (p *peer) stateLocked() peerState {
 	l := &p.link
-	return peerState{pace: l.pace, up: l.up, silent: l.silent, legacy: l.legacy, isWatcher: l.isWatcher && l.up,
+	return peerState{pace: l.pace, up: l.up, silent: l.silent, isWatcher: l.isWatcher && l.up,
 		serves: l.up && l.finderOpen && !l.leaving, roster: p.roster}
 }
 

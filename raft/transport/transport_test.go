@@ -84,10 +84,10 @@ func TestWallClock(t *testing.T) {
 	})
 }
 
-// A stalled receiver must never block its sender, or cost it more memory than the queue.
+// A stalled receiver must never block its sender, or cost it more memory than the queues.
 func TestStalledReceiverIsBounded(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		const queueBytes = 1 << 20
+		const queueBytes, largeBytes = 1 << 20, 100 << 10
 		a := startNode(t, nodeSpec{id: 1, editOptions: func(o *Options) { o.Limits.QueueBytes = queueBytes; o.Limits.BatchBytes = 256 << 10 }})
 		b := startNode(t, nodeSpec{id: 2})
 		introduce(t, a, b)
@@ -100,14 +100,17 @@ func TestStalledReceiverIsBounded(t *testing.T) {
 		release := func() { releaseOnce.Do(func() { close(gate) }) }
 		defer release()
 
-		const n = 1000
+		const n = 10_000
 		start := time.Now()
-		for i := 1; i <= n; i++ {
-			a.Send(2, []raft.Message{largeMessage(i, 100<<10)})
-			if q := a.Peers()[0]; q.QueueBytes > queueBytes {
-				t.Fatalf("%d bytes wait, %d are allowed", q.QueueBytes, queueBytes)
+		send := func(count, size, queuedMax int) {
+			for i := 1; i <= count; i++ {
+				a.Send(2, []raft.Message{largeMessage(i, size)})
+				if q := a.Peers()[0]; q.QueueBytes > queuedMax {
+					t.Fatalf("%d bytes wait in messages of %d, %d are allowed", q.QueueBytes, size, queuedMax)
+				}
 			}
 		}
+		send(n, 3<<10, queueBytes)
 		if took := time.Since(start); took > 0 {
 			t.Errorf("Send blocked: %v for %d messages", took, n)
 		}
@@ -120,6 +123,14 @@ func TestStalledReceiverIsBounded(t *testing.T) {
 			got := b.messagesFrom(1)
 			return len(got) > 0 && got[len(got)-1].Term == n
 		})
+
+		// Large entries also fill the queue of the detour.
+		secondGate := make(chan struct{})
+		defer close(secondGate)
+		b.recorder.mu.Lock()
+		b.gate = secondGate
+		b.recorder.mu.Unlock()
+		send(1000, largeBytes, 2*queueBytes+2*largeBytes)
 	})
 }
 

@@ -69,8 +69,6 @@ func (w *pauseWatch) recordPeerDelay(peer raft.NodeID, d delay) {
 
 // survey summarizes one periodic check of all peers.
 type survey struct {
-	// legacy is true if any peer runs an earlier version that does not negotiate the pace.
-	legacy bool
 	// silentPeers lists the silent peers in ascending order.
 	silentPeers []raft.NodeID
 	// roster is the list of serving nodes that the cluster's watcher (see WatchAll) has sent. It is nil unless the
@@ -92,7 +90,6 @@ func (t *Transport) checkPeers(now time.Time, watch *pauseWatch, mayMarkDown boo
 			t.signalChange()
 		}
 		watch.recordPeerDelay(p.id, v.delay)
-		s.legacy = s.legacy || v.legacy
 		s.lateness = max(s.lateness, v.lateness)
 		if v.isWatcher && v.roster != nil {
 			s.roster = v.roster
