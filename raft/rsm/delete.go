@@ -14,10 +14,7 @@ import (
 //
 // Delete does nothing if the group is already deleted. After [ErrUnknownOutcome], call it again.
 func (g *Group) Delete(ctx context.Context) error {
-	err := g.checkMembersKnowControl(ctx)
-	if err == nil {
-		_, err = g.propose(ctx, controlVersion, phase{stage: stageDeleted}.encode())
-	}
+	_, err := g.propose(ctx, controlVersion, phase{stage: stageDeleted}.encode())
 	if err != nil && !errors.Is(err, ErrDeleted) {
 		return fmt.Errorf("rsm: delete group %d: %w", g.id, err)
 	}

@@ -38,7 +38,6 @@
 //   - A control command is a command that this package proposes and applies itself, to restore or delete a group. The
 //     phase record is the record in a group's state that says whether the group serves, is being restored, or is
 //     deleted.
-//   - Release 0.4.0 is an earlier release that a node can still work with. It knows neither greetings nor decisions.
 //
 // # At most once
 //
@@ -103,11 +102,10 @@
 //
 // # Between nodes
 //
-// A greeting is a unary call with JSON in both directions. A node of release 0.4.0 sends no greeting, and is admitted
-// if its cluster name and node ID fit.
+// A greeting is a unary call with JSON in both directions.
 //
 // A node keeps a gRPC stream to each other node, on the transport's connection. Its metadata names the
-// cluster, both nodes, and the caller's boot number and address. The server accepts it with an empty
+// cluster, both nodes, and the caller's boot number. The server accepts it with an empty
 // message. Each further message is a google.protobuf.BytesValue with any number of records:
 //
 //	request   id(8) length(4) | operation(1) group(8) hash of the founders(4) body

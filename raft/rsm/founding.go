@@ -16,7 +16,7 @@ import (
 
 const (
 	// founderMismatchText marks the response of a node that has a different list of founders, the nodes with which the
-	// group began. The text is needed because release 0.4.0 has no status code for that.
+	// group began. There is no status code for that, so the text must not change.
 	founderMismatchText = "has opened the group with other founders"
 	// inquiryPause is the minimum interval between inquiries, in which a group compares its founders with those of
 	// other nodes.

@@ -155,11 +155,6 @@ func (h *Host) greet(ctx context.Context, node raft.NodeID, exchanged *versions,
 	err = conn.Invoke(ctx, "/"+greetingService+"/"+greetingMethod, wrapperspb.Bytes(request), &answer, options...)
 	switch s := grpcstatus.Convert(err); s.Code() {
 	case codes.OK:
-	case codes.Unimplemented: // The node runs release 0.4.0.
-		if ourGreeting.Starting {
-			return errStarting
-		}
-		return nil
 	case codes.FailedPrecondition:
 		return h.peers.refuse(node, 0 /* boot */, errors.New(s.Message()))
 	case codes.DeadlineExceeded:
@@ -238,29 +233,4 @@ func (h *Host) probeTwin(node raft.NodeID, boot uint64) bool {
 	}
 	h.transport.Ask(node)
 	return !h.transport.Silent(node) && !h.transport.Leaving(node)
-}
-
-// admitUngreeted admits a process of release 0.4.0, which sends no greeting. Nothing is known about its directory.
-func (h *Host) admitUngreeted(ctx context.Context, node raft.NodeID, addr string, boot uint64) error {
-	select {
-	case <-h.peers.started:
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	if err := h.lifetime.enter(); err != nil {
-		return err
-	}
-	defer h.lifetime.leave()
-	if h.hasLiveTwin(node, boot) {
-		return errTwin
-	}
-	changed, err := h.stores.identity.noteAddr(node, addr, boot)
-	if err != nil {
-		return err
-	}
-	h.peers.admit(node, addr, boot)
-	if changed {
-		h.peers.announceRoster()
-	}
-	return nil
 }

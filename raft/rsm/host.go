@@ -173,7 +173,7 @@ func (h *Host) openRaft(creds credentials.TransportCredentials) error {
 	h.raft, err = multiraft.Open(multiraft.Options{
 		Self: o.Self, Log: h.stores.log, States: h.stores.states, Logger: o.Logger,
 		Transport:    guardedTransport{h.transport, &h.peers},
-		Peers:        h.checkpointsOf,
+		Peers:        h.transport.CheckpointsOf,
 		OnLeader:     h.leaderChanged,
 		OnDifference: h.replicasDiffer,
 		OnRemoved:    h.replicaRemoved,

@@ -94,7 +94,7 @@ func (i *identity) claim(log *logstore.Store, o Options) (nodeRecord, error) {
 }
 
 // saveWith adds the roster to the given identity, and stores that durably. The field LastNodes gets the latest stamp,
-// because release 0.4.0 derives its next boot number from it.
+// from which the next start derives its boot number.
 func (i *identity) saveWith(id logstore.Identity) (err error) {
 	id.LastNodes = binary.BigEndian.AppendUint64(nil, i.roster.ownRecord().Stamp)
 	if i.hasDecision {
@@ -234,18 +234,6 @@ func (i *identity) handleOlderCopyLocked(other *roster) error {
 		err = i.stampLocked(max(seenRecord.Boot, seenRecord.Stamp))
 	}
 	return wrongDirError{errors.Join(reason, err)}
-}
-
-// noteAddr records the address of a node of release 0.4.0, which sends no roster.
-func (i *identity) noteAddr(node raft.NodeID, addr string, boot uint64) (hasNewInfo bool, err error) {
-	record := nodeRecord{Addr: addr, Boot: boot}
-	if err := record.check(node); err != nil {
-		return false, err
-	}
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	hasNewInfo = i.roster.learn(node, record)
-	return hasNewInfo, i.noteChangeLocked(hasNewInfo)
 }
 
 // forgetAddr drops the address of a node that is gone.

@@ -300,7 +300,6 @@ func (ps *peers) dial(ctx context.Context, node raft.NodeID, streamDesc grpc.Str
 		keyFrom, strconv.FormatUint(uint64(h.options.Self), 10),
 		keyTo, strconv.FormatUint(uint64(node), 10),
 		keyBoot, strconv.FormatUint(h.stores.boot, 10),
-		keyGreets, "1",
-		keyAddr, h.options.Addr)
+		keyGreets, "1")
 	return conn.NewStream(ctx, &streamDesc, "/"+serviceName+"/"+streamDesc.StreamName)
 }

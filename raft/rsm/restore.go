@@ -57,9 +57,6 @@ func (r *restorer) run(ctx context.Context, sourceGroup raft.GroupID, backup io.
 	if backupGroup != sourceGroup {
 		return fmt.Errorf("the backup is of group %d, not of group %d", backupGroup, sourceGroup)
 	}
-	if err := r.group.checkMembersKnowControl(ctx); err != nil {
-		return err
-	}
 	if err := readBackupKeys(backup, func(key, value []byte) error { return r.add(ctx, key, value) }); err != nil {
 		return err
 	}

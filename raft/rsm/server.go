@@ -27,8 +27,8 @@ const (
 	keyFrom    = "rsm-from"
 	keyTo      = "rsm-to"
 	keyBoot    = "rsm-boot"
-	keyAddr    = "rsm-addr-bin"
-	keyGreets  = "rsm-greets" // Release 0.4.0 does not send it.
+	// keyGreets says that the caller sends greetings. Nodes of the last release require it.
+	keyGreets = "rsm-greets"
 )
 
 // tasksMax limits the requests other than proposals that a host works on at the same time. The senders of further ones
@@ -102,9 +102,6 @@ func (h *Host) admit(ctx context.Context) (from raft.NodeID, boot uint64, err er
 	}
 	from, boot = raft.NodeID(number(keyFrom)), number(keyBoot)
 	err = h.checkParties(header(keyCluster), from, raft.NodeID(number(keyTo)))
-	if err == nil && header(keyGreets) == "" {
-		err = h.admitUngreeted(ctx, from, header(keyAddr), boot)
-	}
 	return from, boot, cmp.Or(err, h.peers.checkAdmitted(from, boot))
 }
 

@@ -54,17 +54,14 @@ func (h *Host) followDecisions(ctx context.Context, node raft.NodeID, onBroken f
 	if err == nil {
 		err = h.receiveDecisions(stream)
 	}
-	switch {
-	case grpcstatus.Code(err) == codes.Unimplemented: // A node of 0.4.0 has no decisions.
-	case err != nil:
+	if err != nil {
 		return err
-	default:
-		h.lifetime.spawn(func() {
-			defer onBroken()
-			for h.receiveDecisions(stream) == nil {
-			}
-		})
 	}
+	h.lifetime.spawn(func() {
+		defer onBroken()
+		for h.receiveDecisions(stream) == nil {
+		}
+	})
 	h.decisionSync.fetched.Store(node, true)
 	return nil
 }

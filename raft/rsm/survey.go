@@ -37,9 +37,6 @@ type report struct {
 	Floor, Survivor raft.ReplicaID
 }
 
-// obstacleOld is the Obstacle of a node whose release cannot answer a survey.
-const obstacleOld = "runs version 0.4.0: upgrade it first"
-
 // serveInspect reports on a group, which need not be open.
 func (h *Host) serveInspect(r request) answer {
 	m, err := raft.DecodeMembership(r.body)
@@ -112,33 +109,13 @@ func (g *Group) askForReport(ctx context.Context, node raft.NodeID, question req
 	for retry := g.retries(ctx); retry.checkEnded(nil) == nil && !g.host.transport.Silent(node); retry.pause(nil) {
 		switch a := g.call(ctx, nil /* abandon */, node, question); a.status {
 		case statusRefused:
-			return &report{Obstacle: obstacleOld}
+			return &report{Obstacle: "has refused to report on its replica"}
 		case statusOK:
 			result := new(report)
 			if err := json.Unmarshal(a.body, result); err != nil {
 				result.Obstacle = "has sent an answer that cannot be decoded"
 			}
 			return result
-		}
-	}
-	return nil
-}
-
-// checkMembersKnowControl returns an error if a live member runs a release that cannot apply control commands, which
-// restore and delete a group.
-func (g *Group) checkMembersKnowControl(ctx context.Context) error {
-	a, _, err := g.askLeader(ctx, opMembership, nil)
-	if err != nil {
-		return err
-	}
-	m, err := raft.DecodeMembership(a.body)
-	if err != nil {
-		return err
-	}
-	memberReports := g.survey(ctx, nodesOf(m.All()), m)
-	for _, node := range memberReports.nodes() {
-		if memberReports[node].Obstacle == obstacleOld {
-			return fmt.Errorf("node %d %s", node, obstacleOld)
 		}
 	}
 	return nil

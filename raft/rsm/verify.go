@@ -2,21 +2,16 @@ package rsm
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"maps"
 	"slices"
 	"time"
-
-	"google.golang.org/grpc/codes"
-	grpcstatus "google.golang.org/grpc/status"
 
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/storage/datadir"
 	"github.com/flotilla-kv/flotilla/internal/storage/filecheck"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
-	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
 const (
@@ -170,22 +165,4 @@ func firstDifference(v multiraft.Verdict) string {
 		return fmt.Sprintf("key %.100q", key[1:])
 	}
 	return "the result or the error of a command"
-}
-
-// checkpointsOf gives access to the checkpoints of another node, for comparisons and repairs. It is
-// multiraft.Options.Peers.
-func (h *Host) checkpointsOf(node raft.NodeID) transport.Checkpoints {
-	return peerCheckpoints{h.transport.CheckpointsOf(node)}
-}
-
-// peerCheckpoints makes a node of release 0.4.0, which has no checkpoints, appear halted. Otherwise each snapshot would
-// wait for that node to confirm it.
-type peerCheckpoints struct{ transport.Checkpoints }
-
-func (p peerCheckpoints) ReadCheckpoint(ctx context.Context, c transport.Checkpoint, r transport.PieceRequest) (transport.Piece, error) {
-	piece, err := p.Checkpoints.ReadCheckpoint(ctx, c, r)
-	if grpcstatus.Code(err) == codes.Unimplemented {
-		return transport.Piece{Status: transport.PieceHalted}, nil
-	}
-	return piece, err
 }

@@ -76,7 +76,6 @@ var otherTextMatches = map[string][]string{
 	"the same process has made the text from the same constant, so it can be reworded": {
 		"gossip/logwriter.go:Write",
 		"internal/redis/script/script.go:Run",
-		"raft/rsm/survey.go:checkMembersKnowControl",
 		"internal/redis/resp/admission.go:admit",
 		"internal/redis/resp/config.go:runConfigSet",
 		"internal/redis/resp/reader.go:run",
