@@ -4,15 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
-	"google.golang.org/grpc"
-
-	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
 )
@@ -58,36 +54,6 @@ func TestLargeWritesThatGetNoMemoryAreRefused(t *testing.T) {
 		puts.Wait()
 		if _, err := kv.Get(t.Context(), "k"); !errors.Is(err, client.ErrNotFound) {
 			t.Errorf("after the refusals a get returned %v, want ErrNotFound", err)
-		}
-	})
-}
-
-// TestAnOldClientIsRefusedBeforeItRetries sends a large put as a client of release 0.4.0 does, on a stream without
-// a deadline. The server must refuse it before the client would send it again.
-func TestAnOldClientIsRefusedBeforeItRetries(t *testing.T) {
-	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
-		const valueBytes, repeatsAfter = 2 << 20, 3 * time.Second
-		b.goClient(client.Options{})
-		host := b.network.Host(clientIP)
-		dial := func(ctx context.Context, addr string) (net.Conn, error) { return host.DialContext(ctx, "tcp", addr) }
-		dialer := client.GRPCDialer{Options: []grpc.DialOption{grpc.WithContextDialer(dial)}}
-		streamResult := make(chan error, 1)
-		conn, err := dialer.Dial(t.Context(), client.Target{Addr: nodeIP + ":1"}, func(_ []*flotillav1.Response, err error) {
-			if err != nil {
-				streamResult <- err
-			}
-		})
-		b.must(err)
-		defer conn.Close()
-		defer b.fillMemory()()
-		b.must(conn.Send([]*flotillav1.Request{newRequest(wirePut(keyIn(0), strings.Repeat("x", valueBytes)))}))
-		select {
-		case err := <-streamResult:
-			if !strings.Contains(err.Error(), "waited too long") {
-				t.Errorf("the stream has ended with %v, want an error that says \"waited too long\"", err)
-			}
-		case <-time.After(repeatsAfter):
-			t.Error("the request still waits")
 		}
 	})
 }

@@ -37,7 +37,6 @@
 //   - A mirror of a prefix takes more memory than it reserves.
 //   - A gRPC client that begins an upload fast and then slows down holds memory for its whole length.
 //   - A single stalled stream of a busy connection is not closed. A refused gRPC connection gets no reason.
-//   - Below feature level 5, a waiting stream of a Go client reserves a window of 8 MiB.
 //
 // Other terms in this package:
 //

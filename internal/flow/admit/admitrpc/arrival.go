@@ -2,7 +2,6 @@ package admitrpc
 
 import (
 	"context"
-	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
 )
@@ -14,8 +13,6 @@ type Arrival struct {
 	upload *admit.Upload
 	// length is the length of the request, or an upper bound.
 	length int
-	// waited is the sum of the request's waits.
-	waited time.Duration
 }
 
 // BeginArrival releases the memory of the previous request, and begins one that has at most the given length. The
@@ -33,11 +30,7 @@ func (a *Arrival) Extend(bytes int) error {
 	if a.upload.TryExtend(bytes, a.length) {
 		return nil
 	}
-	began := time.Now()
-	defer func() { a.waited += time.Since(began) }()
-	ctx, cancel := a.call.limitWait(a.length, a.waited)
-	defer cancel()
-	return waitReserved(ctx, a.call.conn.owner, a.length, a.call.bufferedBytes(a.length), func(ctx context.Context) error {
+	return waitReserved(a.call, a.call.conn.owner, a.length, a.call.bufferedBytes(a.length), func(ctx context.Context) error {
 		return a.upload.Extend(ctx, bytes, a.length)
 	})
 }
@@ -46,9 +39,7 @@ func (a *Arrival) Extend(bytes int) error {
 func (a *Arrival) Admit(length int) error {
 	c := a.call
 	bytes := (length+unaryOverheadBytes)*admit.RequestCopies - min(a.upload.Finish(), length)
-	ctx, cancel := c.limitWait(length, a.waited)
-	defer cancel()
-	reservation, err := take(ctx, c.conn.owner, bytes, c.bufferedBytes(0))
+	reservation, err := take(c, c.conn.owner, bytes, c.bufferedBytes(0))
 	c.hold(grant{reservation: reservation})
 	return err
 }

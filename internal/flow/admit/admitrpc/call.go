@@ -4,7 +4,6 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
 	"github.com/flotilla-kv/flotilla/internal/flow/admit/userlimit"
@@ -25,8 +24,6 @@ type Call struct {
 	// isSingleRequest is true if the client sends only one request.
 	isSingleRequest bool
 	urgent          bool
-	// waitMax is set by LimitWaits, or nil.
-	waitMax func(length int) (time.Duration, bool)
 	// header receives the prefix of a message. A local variable would be allocated for each message.
 	header  [5]byte
 	waiting atomic.Bool
@@ -105,14 +102,6 @@ func KeepRequestMemory(ctx context.Context) (end func()) {
 	}
 }
 
-// LimitWaits makes a stream refuse a request that has waited too long for memory. The function waitMax returns the
-// limit for a request's length, or false if there is none. LimitWaits must precede the first RecvMsg.
-func LimitWaits(ctx context.Context, waitMax func(length int) (time.Duration, bool)) {
-	if c := callOf(ctx); c != nil {
-		c.waitMax = waitMax
-	}
-}
-
 // IsWaiting reports whether a stream waits for admission, or is still receiving a request beyond the allowance.
 func IsWaiting(ctx context.Context) bool {
 	c := callOf(ctx)
@@ -156,28 +145,9 @@ func (c *Call) takeReservation(length, decodedBytes, bufferedBytes int) error {
 		return Refusal(err)
 	}
 	c.waiting.Store(true)
-	ctx, cancel := c.limitWait(length, 0 /* waited */)
-	defer cancel()
-	reservation, err := take(ctx, c.conn.owner, length*admit.RequestCopies+decodedBytes, bufferedBytes)
+	reservation, err := take(c, c.conn.owner, length*admit.RequestCopies+decodedBytes, bufferedBytes)
 	c.hold(grant{reservation: reservation})
 	return err
-}
-
-// limitWait returns the context for a wait of a request that has already waited for the given time; see LimitWaits.
-func (c *Call) limitWait(length int, waited time.Duration) (context.Context, context.CancelFunc) {
-	if c.waitMax == nil {
-		return c, func() {}
-	}
-	limit, limited := c.waitMax(length)
-	if !limited {
-		return c, func() {}
-	}
-	ctx, cancel := context.WithCancel(c) // Not WithTimeout: waitReserved would end the wait before a deadline.
-	timer := time.AfterFunc(limit-waited, cancel)
-	return ctx, func() {
-		timer.Stop()
-		cancel()
-	}
 }
 
 // grow adds bytes to the call's reservation, if it has one and the bytes are available without
