@@ -13,7 +13,6 @@ func TestTheProductWorksWithAnyHash(t *testing.T) {
 	mapRequest := regexp.MustCompile(`(?:Get|Watch)MapRequest(?:\{[^}]*\}|\))`)
 	exceptions := map[string]string{
 		"internal/redis/resp/internal/pipeline/wakeups.go": "it sorts tags into buckets that are no shards",
-		"internal/network/reach/link.go":                   "it asks only nodes of releases that have one hash",
 	}
 	requestCount := 0
 	eachFile(t, func(pkg, file string, _ []string) {

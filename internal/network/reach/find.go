@@ -106,14 +106,12 @@ func (c *Connector) openChecked(ctx context.Context, target Target, viaTunnel *t
 	if err != nil {
 		return nil, err
 	}
-	if l.identity == nil && slices.Contains(c.options.Servers, target.Addr) { // The node is too old to identify itself, but the user has named it.
+	// An application with its own shard maps needs only the KV service. So a server that cannot identify itself will do,
+	// unless the address comes from a cluster's map, and the user has not named it.
+	if servers := c.options.Servers; l.identity == nil && (len(servers) == 0 || slices.Contains(servers, target.Addr)) {
 		return l, nil
 	}
-	err = l.check(ctx, target)
-	if errors.Is(err, errNoMaps) && len(c.options.Servers) == 0 { // An application with its own shard maps needs only the KV service.
-		return l, nil
-	}
-	if err != nil {
+	if err := l.check(target); err != nil {
 		l.Close()
 		return nil, err
 	}
@@ -134,13 +132,13 @@ func (c *Connector) detour(ctx context.Context, target Target, server string) (*
 	return l, nil
 }
 
-var errNoTunnels = errors.New("it is not a member of the cluster with release 0.5.0 or later")
+var errNotAMember = errors.New("it is not a member of the cluster")
 
 // tunnelTo connects to a node through a tunnel. It takes over the link to the server.
 func (c *Connector) tunnelTo(ctx context.Context, target Target, server *link) (*link, error) {
 	if server.identity.GetClusterId() != target.ClusterID {
 		server.Close()
-		return nil, errNoTunnels
+		return nil, errNotAMember
 	}
 	t, err := openTunnel(ctx, server, target)
 	if err != nil {

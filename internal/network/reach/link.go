@@ -21,7 +21,7 @@ type link struct {
 	cc *grpc.ClientConn
 	// tunnel carries the connection, or is nil.
 	tunnel *tunnel
-	// identity is what the node has said about itself. It is nil for a node before 0.5.0.
+	// identity is what the node has said about itself. It is nil if the server is no node, and lacks that call.
 	identity *flotillav1.NodeIdentity
 	// target is the node for which the link was chosen.
 	target Target
@@ -91,31 +91,15 @@ func probeContext(ctx context.Context) context.Context {
 
 var (
 	errOtherCluster = status.Error(codes.FailedPrecondition, "the address leads to a node of another cluster")
-	errNoMaps       = status.Error(codes.Unavailable, "the address leads to a server that has no shard map")
 	errOtherNode    = status.Error(codes.Unavailable, "the address leads to another node")
 )
 
-// check returns an error unless the link leads to the target. A node before release 0.5.0 can only name its cluster,
-// so only the cluster is checked for it.
-func (l *link) check(ctx context.Context, target Target) error {
+// check returns an error unless the link leads to the target.
+func (l *link) check(target Target) error {
 	if l.leadsTo(target) {
 		return nil
 	}
-	cluster := l.identity.GetClusterId()
-	if l.identity == nil {
-		m, err := flotillav1.NewClusterClient(l.cc).GetMap(probeContext(ctx), new(flotillav1.GetMapRequest))
-		if status.Code(err) == codes.Unimplemented {
-			return errNoMaps
-		}
-		if err != nil {
-			return status.Error(codes.Unavailable, status.Convert(err).Message())
-		}
-		cluster = m.ClusterId
-		if cluster == target.ClusterID {
-			return nil
-		}
-	}
-	if cluster != "" && cluster != target.ClusterID {
+	if cluster := l.identity.GetClusterId(); cluster != "" && cluster != target.ClusterID {
 		return errOtherCluster
 	}
 	return errOtherNode
@@ -133,8 +117,8 @@ func (l *link) isReady() bool { return l != nil && l.cc.GetState() == connectivi
 
 // serves reports whether the link still works, and can be used for a target.
 func (l *link) serves(target Target) bool {
-	isOldServer := l.identity == nil && l.target.isServer()
-	return l.isReady() && (l.target == target || l.leadsTo(target) || isOldServer)
+	isUnidentifiedServer := l.identity == nil && l.target.isServer()
+	return l.isReady() && (l.target == target || l.leadsTo(target) || isUnidentifiedServer)
 }
 
 func (l *link) countReceived(bytes int) {

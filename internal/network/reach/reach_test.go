@@ -26,9 +26,8 @@ const clientIP, firstIP, secondIP = "10.0.0.9", "10.0.0.1", "10.0.0.2"
 type fakeNode struct {
 	flotillav1.UnimplementedTunnelsServer
 	flotillav1.UnimplementedClusterServer
-	ip, cluster  string
-	isOldRelease bool
-	id           uint64
+	ip, cluster string
+	id          uint64
 	// refusals counts the requests for tunnels, unless it is nil.
 	refusals *atomic.Int64
 }
@@ -70,9 +69,7 @@ func listen(t *testing.T, network *memnet.Network, ip string) net.Listener {
 func (n fakeNode) serve(t *testing.T, network *memnet.Network) (stop func()) {
 	server := grpc.NewServer()
 	flotillav1.RegisterClusterServer(server, n)
-	if !n.isOldRelease {
-		flotillav1.RegisterTunnelsServer(server, n)
-	}
+	flotillav1.RegisterTunnelsServer(server, n)
 	go server.Serve(listen(t, network, n.ip))
 	t.Cleanup(server.Stop)
 	return server.Stop
@@ -133,21 +130,19 @@ func TestANameWithABadFirstAddress(t *testing.T) {
 }
 
 func TestNoCallReachesAnotherCluster(t *testing.T) {
-	for _, isOldRelease := range []bool{false, true} {
-		bubble.Test(t, func(t *testing.T) {
-			network := memnet.New()
-			stop := fakeNode{ip: firstIP, cluster: "ours", isOldRelease: isOldRelease}.serve(t, network)
-			conn := connTo(t, network, firstIP, 0 /* lookUpTime */)
-			if _, err := call(t, conn, 1 /* calls */); err != nil {
-				t.Fatal(err)
-			}
-			stop()
-			fakeNode{ip: firstIP, cluster: "theirs", isOldRelease: isOldRelease}.serve(t, network)
-			if _, err := call(t, conn, 3 /* calls */); status.Code(err) != codes.FailedPrecondition {
-				t.Errorf("old=%v: got %v, want FailedPrecondition", isOldRelease, err)
-			}
-		})
-	}
+	bubble.Test(t, func(t *testing.T) {
+		network := memnet.New()
+		stop := fakeNode{ip: firstIP, cluster: "ours"}.serve(t, network)
+		conn := connTo(t, network, firstIP, 0 /* lookUpTime */)
+		if _, err := call(t, conn, 1 /* calls */); err != nil {
+			t.Fatal(err)
+		}
+		stop()
+		fakeNode{ip: firstIP, cluster: "theirs"}.serve(t, network)
+		if _, err := call(t, conn, 3 /* calls */); status.Code(err) != codes.FailedPrecondition {
+			t.Errorf("got %v, want FailedPrecondition", err)
+		}
+	})
 }
 
 func TestADetourEndsWhenTheAddressWorks(t *testing.T) {
