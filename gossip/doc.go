@@ -47,9 +47,8 @@
 //	name      1 byte length + bytes: the cluster's name; left out if it does not fit
 //
 // longNode and longAddr are used only for an address of more than 72 bytes, such as a name in a
-// Kubernetes StatefulSet. In that case node is 0, and addr holds the IP address. Older releases would
-// drop the whole message if addr were longer. Instead they see a node without an id, and reach it at
-// the address in the shard map. For shorter addresses, both fields are omitted, or zero if another field
+// Kubernetes StatefulSet. In that case node is 0, and addr holds the IP address. For shorter addresses,
+// both fields are omitted, or zero if another field
 // follows. Other empty fields at the end are omitted too.
 //
 // # Messages

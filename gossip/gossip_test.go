@@ -472,11 +472,10 @@ func TestMetaFitsAndRoundTrips(t *testing.T) {
 		if got, err := decodeMeta(b); err != nil || got != m {
 			t.Errorf("got %+v (%v), want %+v", got, err, m)
 		}
-		// An older release reads only up to the Release field. If the real address does not fit there, that release
-		// must see a usable address, and no node ID.
+		// If the real address does not fit, the fields up to Release have a usable address, and no node ID.
 		if m.Addr = "10.0.0.1:7000"; addrBytes > shortAddrBytesMax {
-			if oldMeta, err := decodeMeta(b[:metaFixedBytes+1+clusterIDBytesMax+1+len(m.Addr)+1+zoneBytesMax+1+releaseBytesMax]); err != nil || oldMeta.Node != 0 || oldMeta.Addr != m.Addr {
-				t.Errorf("an older release reads %+v (%v), want the fallback address and no node ID", oldMeta, err)
+			if head, err := decodeMeta(b[:metaFixedBytes+1+clusterIDBytesMax+1+len(m.Addr)+1+zoneBytesMax+1+releaseBytesMax]); err != nil || head.Node != 0 || head.Addr != m.Addr {
+				t.Errorf("the fields up to Release are %+v (%v), want the fallback address and no node ID", head, err)
 			}
 		}
 	}

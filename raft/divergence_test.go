@@ -40,7 +40,7 @@ func TestAHeartbeatIsAcknowledgedOnlyAsFarAsBothHaveCommitted(t *testing.T) {
 	}
 }
 
-// A leader of release 0.7.0 sends no fingerprints.
+// The terms show the conflict even if the messages have no fingerprints.
 func TestAnotherTermAtACommittedIndexIsReported(t *testing.T) {
 	for name, a := range map[string]*raft.AppendEntries{
 		"heartbeat": {PrevLogIndex: 2, PrevLogTerm: 4},

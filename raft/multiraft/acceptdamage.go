@@ -49,8 +49,8 @@ func (r *replica) acceptDamage(lastIndex raft.Index) error {
 }
 
 // checkRecoveryIsApplied returns raft.ErrMembershipPending while the survivor of a recovery has not applied the entries
-// from before it. A new member must not get a snapshot from among them: they may follow a loss of records, which older
-// releases do not take into account.
+// from before it. A new member must not get a snapshot from among them: they may follow a loss of records, although
+// they were proposed for a state without it.
 func checkRecoveryIsApplied(current raft.Membership, state *statestore.Replica) error {
 	if current.Survivor == 0 || len(current.All()) > 1 {
 		return nil
