@@ -34,7 +34,7 @@ func TestChoose(t *testing.T) {
 			obstacle: `2 clusters, cluster "x" (blue) at b and cluster red at a`},
 		{what: "two clusters, and a name that fits one", name: "x", sightings: []sighting{seen("a", at("a", "red", "y")), seen("b", at("b", "blue", "x"))},
 			obstacle: "2 clusters"},
-		{what: "a member that knows a stranger", sightings: []sighting{seen("a", at("b", "blue", ""), at("a", "red", ""))}, want: "red"},
+		{what: "a member that knows a foreign node", sightings: []sighting{seen("a", at("b", "blue", ""), at("a", "red", ""))}, want: "red"},
 		{what: "a seed behind NAT", sightings: []sighting{seen("outside", at("inside", "red", ""))}, want: "red"},
 		{what: "a new node that is about to join", sightings: []sighting{seen("a", at("a", "", ""), at("b", "red", ""))}, want: "red"},
 		{what: "the same name", name: "x", sightings: []sighting{seen("a", at("a", "red", "x"))}, want: "red"},
@@ -264,18 +264,18 @@ func TestAClusterThatCallsALonelyNodeIsAnObstacle(t *testing.T) {
 
 // A member that has just joined a cluster stays visible until the seeds have been looked at again. Otherwise an init
 // would neither ask it nor know of its cluster.
-func TestAMemberStaysVisibleUntilTheNextSurvey(t *testing.T) {
-	r := newRoster(Options{Strict: true, Join: []string{"a"}})
+func TestAMemberStaysVisibleUntilTheNextScan(t *testing.T) {
+	r := newMemberTable(Options{Strict: true, Join: []string{"a"}})
 	r.put("a", Member{GossipAddr: "a"})
-	earlier := r.beginSurvey()
+	earlier := r.beginScan()
 	if !r.noteRefused("a", Member{Meta: Meta{ClusterID: "red", Node: 2}, GossipAddr: "a"}, time.Time{}) {
 		t.Error("the member's cluster is no news")
 	}
-	r.endSurvey(earlier, findings{})
+	r.endScan(earlier, findings{})
 	if len(r.list()) != 1 {
-		t.Error("a survey that began before the news has hidden the member")
+		t.Error("a scan that began before the news has hidden the member")
 	}
-	r.endSurvey(r.beginSurvey(), findings{})
+	r.endScan(r.beginScan(), findings{})
 	if len(r.list()) != 0 {
 		t.Errorf("the members are %+v, although no seed leads to their cluster", r.list())
 	}
@@ -298,7 +298,7 @@ func TestANameWithoutSeeds(t *testing.T) {
 }
 
 // A node that is not strict meets two clusters, and joins one. The other's member has the same node id and a later boot.
-func TestAStrangerThatCannotBeDropped(t *testing.T) {
+func TestAForeignClusterThatCannotBeDropped(t *testing.T) {
 	inStrictWorld(t, func(t *testing.T, w strictWorld) {
 		open := start(t, "open", func(o *Options) {
 			w.options(1, Meta{})(o)
@@ -331,9 +331,9 @@ func TestAForeignRevisionHidesNoLowerOne(t *testing.T) {
 	})
 }
 
-// The stranger in a member's list does not keep others from joining through that member.
-func TestAListWithAStrangerIsAccepted(t *testing.T) {
-	r := newRoster(Options{Meta: Meta{ClusterID: "red"}})
+// The foreign node in a member's list does not keep others from joining through that member.
+func TestAListWithAForeignClusterIsAccepted(t *testing.T) {
+	r := newMemberTable(Options{Meta: Meta{ClusterID: "red"}})
 	red, blue := Member{Meta: Meta{ClusterID: "red"}}, Member{Meta: Meta{ClusterID: "blue"}}
 	if !r.acceptsList([]Member{blue, red}) || r.acceptsList([]Member{blue, {}}) {
 		t.Error("want a list to be accepted only if it has a member of the own cluster")

@@ -93,9 +93,9 @@ func (d *delegate) NotifyAlive(peer *memberlist.Node) error {
 		return fmt.Errorf("%s: %w metadata", peer.Name, err)
 	}
 	g.mu.Lock()
-	isAccepted := peer.Name == g.name || g.roster.accepts(meta)
-	isNews := !isAccepted && g.roster.noteRefused(peer.Name, Member{Meta: meta, GossipAddr: peer.Address()}, time.Now())
-	if isNews && g.roster.isChoosing() {
+	isAccepted := peer.Name == g.name || g.memberTable.accepts(meta)
+	isNews := !isAccepted && g.memberTable.noteRefused(peer.Name, Member{Meta: meta, GossipAddr: peer.Address()}, time.Now())
+	if isNews && g.memberTable.isChoosing() {
 		g.announceNews()
 	}
 	g.mu.Unlock()
@@ -115,11 +115,11 @@ func (d *delegate) NotifyMerge(peers []*memberlist.Node) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	// An empty list comes from a node that only looks.
-	if len(members) == 0 || g.roster.acceptsList(members) {
+	if len(members) == 0 || g.memberTable.acceptsList(members) {
 		return nil
 	}
 	for _, m := range members {
-		if g.roster.noteStranger(m, time.Now()) {
+		if g.memberTable.noteForeignCluster(m, time.Now()) {
 			g.announceNews()
 		}
 	}

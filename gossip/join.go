@@ -205,7 +205,7 @@ func (g *Gossip) isJoined(addr string) bool {
 func (g *Gossip) isMember(gossipAddr string) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.roster.hasAddr(gossipAddr)
+	return g.memberTable.hasAddr(gossipAddr)
 }
 
 // isExpectedHost reports whether host belongs to a member or a seed address.
@@ -216,7 +216,7 @@ func (g *Gossip) isExpectedHost(host string) bool {
 		addrHost, _, _ := net.SplitHostPort(addr)
 		return addrHost == host
 	}
-	for _, m := range g.roster.list() {
+	for _, m := range g.memberTable.list() {
 		if isOnHost(m.GossipAddr) {
 			return true
 		}
@@ -306,7 +306,7 @@ func (g *Gossip) Silent() []string {
 func (g *Gossip) Lonely() []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if len(g.roster.list()) > 0 {
+	if len(g.memberTable.list()) > 0 {
 		return nil
 	}
 	return g.lonelyAddrs

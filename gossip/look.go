@@ -12,7 +12,7 @@ import (
 )
 
 // look returns the members that the node at a gossip address considers alive, including itself. Neither side learns of
-// the other as a member, so it is safe at the address of a stranger.
+// the other as a member, so it is safe at the address of a foreign cluster.
 //
 // It is an ordinary join, which every release answers. But it is made by a separate memberlist that has no members, not
 // even itself. So that list has nothing to tell, and what it hears can only come from this address.

@@ -36,7 +36,7 @@ const forwardedScanBytes = 3 << 20
 
 // forwarder carries out unrouted requests. The zero value is ready for use.
 type forwarder struct {
-	// windows maps each raft.GroupID to the *admit.Window of the large writes that this node forwards to it.
+	// windows maps each raft.GroupID to the *admit.WriteWindow of the large writes that this node forwards to it.
 	windows sync.Map
 }
 
@@ -146,10 +146,10 @@ func (x *forwardedCall) reserve(ctx context.Context, responseBytes int) error {
 func (x *forwardedCall) send(ctx context.Context) *flotillav1.Response {
 	s, q := x.call.server, x.request
 	if i := slices.IndexFunc(q.Ops, wire.IsWrite); i >= 0 && x.requestBytes > largeRequestBytes {
-		window, _ := x.windows.LoadOrStore(s.owner(s.shardOf(firstKey(q.Ops[i]))), new(admit.Window))
+		window, _ := x.windows.LoadOrStore(s.owner(s.shardOf(firstKey(q.Ops[i]))), new(admit.WriteWindow))
 		waitCtx, cancel := admit.BeforeDeadline(ctx, x.requestBytes)
 		defer cancel()
-		leave, err := x.call.origin.client.Enter(waitCtx, window.(*admit.Window), min(x.requestBytes, admit.WindowPartMax))
+		leave, err := x.call.origin.client.Enter(waitCtx, window.(*admit.WriteWindow), min(x.requestBytes, admit.WindowPartMax))
 		if err != nil {
 			return s.notAdmitted(err)
 		}

@@ -34,7 +34,7 @@ type group struct {
 	raisingLevel    atomic.Bool
 	expiredSessions expiredSessions
 	compactor       sessionCompactor
-	largeWrites     admit.Window
+	largeWrites     admit.WriteWindow
 	shardCounts     shardCounts
 	keyCount        keyCount
 	meter           meter

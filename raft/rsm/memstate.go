@@ -48,7 +48,7 @@ func (m *MemState) Apply(apply ApplyFunc, command []byte) (result []byte, err er
 	batch, discardedBatch := m.replica.NewBatch(), m.replica.NewBatch()
 	defer batch.Close()
 	defer discardedBatch.Close()
-	first, second := m.runTrial(batch, apply, command), m.runTrial(discardedBatch, apply, command)
+	first, second := m.applyOnce(batch, apply, command), m.applyOnce(discardedBatch, apply, command)
 	if err := cmp.Or(first.err, second.err); err != nil {
 		return nil, err
 	}
@@ -63,31 +63,31 @@ func (m *MemState) Apply(apply ApplyFunc, command []byte) (result []byte, err er
 	return decodeOutcome(first.outcome)
 }
 
-// trial holds the effects of one call of an ApplyFunc.
-type trial struct {
+// applyResult holds the effects of one call of an ApplyFunc.
+type applyResult struct {
 	outcome []byte
 	changes []change
 	err     error
 }
 
-// runTrial runs a command on a new machine, which writes to b.
-func (mem *MemState) runTrial(b *statestore.Batch, apply ApplyFunc, command []byte) trial {
+// applyOnce runs a command on a new machine, which writes to b.
+func (mem *MemState) applyOnce(b *statestore.Batch, apply ApplyFunc, command []byte) applyResult {
 	m := machine{apply: apply, state: State{View: View{get: b.Get, newIter: b.Iter}, stamp: mem.Now.UnixMilli()}}
 	commandCopy := bytes.Clone(command)
 	outcome := m.run(b, commandCopy)
 	m.state.get = nil
 	switch {
 	case m.state.err != nil:
-		return trial{err: m.state.err}
+		return applyResult{err: m.state.err}
 	case !bytes.Equal(commandCopy, command):
-		return trial{err: errors.New("rsm: the ApplyFunc has changed its command")}
+		return applyResult{err: errors.New("rsm: the ApplyFunc has changed its command")}
 	case outcome[0] != outcomeResult:
-		return trial{outcome: outcome}
+		return applyResult{outcome: outcome}
 	}
-	return trial{outcome: outcome, changes: m.state.changes.sortedInRange("", "")}
+	return applyResult{outcome: outcome, changes: m.state.changes.sortedInRange("", "")}
 }
 
-func (t trial) equals(other trial) bool {
+func (t applyResult) equals(other applyResult) bool {
 	return bytes.Equal(t.outcome, other.outcome) && slices.EqualFunc(t.changes, other.changes, func(a, b change) bool {
 		return a.key == b.key && bytes.Equal(a.value, b.value) && (a.value == nil) == (b.value == nil)
 	})

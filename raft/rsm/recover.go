@@ -15,10 +15,10 @@ import (
 )
 
 const (
-	// A node counts as lost if it answers none of lossSurveys surveys, which are lossPause apart. A survey asks all
-	// nodes about their replicas of the group. Together the surveys take long enough for a host that has just started
+	// A node counts as lost if it answers none of lossInspections inspections, which are lossPause apart. An inspection asks all
+	// nodes about their replicas of the group. Together the inspections take long enough for a host that has just started
 	// to connect, and for an election.
-	lossSurveys = 4
+	lossInspections = 4
 	lossPause   = 1500 * time.Millisecond
 	// recoveryEpochs is the amount by which a recovery raises the epoch. It must exceed the number of membership
 	// changes that the survivor has missed.
@@ -132,8 +132,8 @@ func (g *Group) gatherEvidence(ctx context.Context) (evidence, error) {
 		}
 		e.membership = s.Membership
 		e.fate = g.fate()
-		maps.Copy(e.reports, g.survey(ctx, append(h.peers.nodes(), e.self), e.membership))
-		if err := cmp.Or(h.Err(), ctx.Err()); err != nil || round == lossSurveys {
+		maps.Copy(e.reports, g.inspectAll(ctx, append(h.peers.nodes(), e.self), e.membership))
+		if err := cmp.Or(h.Err(), ctx.Err()); err != nil || round == lossInspections {
 			return e, err
 		}
 		if err := tick.Sleep(ctx, lossPause); err != nil {

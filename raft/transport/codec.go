@@ -380,8 +380,8 @@ func encodePing(envelope *flotillav1.Envelope, p ping) *flotillav1.LivenessPing 
 	if p.silentPeers != nil {
 		out.Silent = convertIDs[uint64](*p.silentPeers)
 	}
-	if p.roster != nil {
-		out.Roster = &flotillav1.LivenessRoster{Serving: convertIDs[uint64](p.roster.serving)}
+	if p.servingList != nil {
+		out.Roster = &flotillav1.LivenessRoster{Serving: convertIDs[uint64](p.servingList.serving)}
 	}
 	if p.rtt >= 0 {
 		out.RttUs = p.rtt.Microseconds()
@@ -403,8 +403,8 @@ func decodePing(boot uint64, p *flotillav1.LivenessPing) ping {
 		out.silentPeers = new(convertIDs[raft.NodeID](silent))
 	}
 	if r := p.GetRoster(); r != nil {
-		out.roster = &roster{serving: convertIDs[raft.NodeID](r.GetServing())}
-		slices.Sort(out.roster.serving)
+		out.servingList = &servingList{serving: convertIDs[raft.NodeID](r.GetServing())}
+		slices.Sort(out.servingList.serving)
 	}
 	if us := p.GetEchoDelayUs(); us >= 0 && us < math.MaxInt64/int64(time.Microsecond) {
 		out.echoDelay = time.Duration(us) * time.Microsecond

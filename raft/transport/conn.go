@@ -350,7 +350,7 @@ func (pc *peerConn) sendPings(<-chan struct{}) error {
 	defer slowTicker.Stop()
 	envelope := pc.t.envelopeTo(pc.p.id)
 	sentLevel := envelope.OldestProtocol
-	var sentRoster *roster
+	var sentList *servingList
 	for {
 		if pc.isOutdated(sentLevel) {
 			return out.end()
@@ -362,7 +362,7 @@ func (pc *peerConn) sendPings(<-chan struct{}) error {
 			next.leaving = pc.t.leaving.Load()
 			next.finderOpen = pc.t.finderOpen.Load()
 			next.work = pc.t.opts.Pacer.SignalFor(pc.p.id)
-			sentRoster = pc.t.policy.annotate(&next, state, sentRoster)
+			sentList = pc.t.policy.annotate(&next, state, sentList)
 			if stream.Send(encodePing(envelope, next)) != nil {
 				return out.end()
 			}

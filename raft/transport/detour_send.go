@@ -16,11 +16,11 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/internal/detour"
 )
 
-// If two detours in a row end within detourTrial, the next one opens only after detourPause. Meanwhile large entries use the
+// If two detours in a row end within detourFailureInterval, the next one opens only after detourPause. Meanwhile large entries use the
 // main stream, so they arrive even if every detour fails.
 const (
-	detourTrial = time.Minute
-	detourPause = 2 * time.Second
+	detourFailureInterval = time.Minute
+	detourPause           = 2 * time.Second
 )
 
 // detourSender sends the large entries of one main stream, on a connection that it opens for the first of them. If it
@@ -28,8 +28,8 @@ const (
 type detourSender struct {
 	main *batchStream
 	pair uint64
-	// trialEnd is set if this detour replaces one that was in use. If it ends before that time, the next one is cautious.
-	trialEnd time.Time
+	// cautionUntil is set if this detour replaces one that was in use. If it ends before that time, the next one is cautious.
+	cautionUntil time.Time
 	// isCautious is true if the detour pauses before it connects, and takes no message before it is open.
 	isCautious bool
 	// wake is signaled when a message is queued.
@@ -54,8 +54,8 @@ func newDetourSender(main *batchStream, pair uint64) *detourSender {
 	d := &detourSender{main: main, pair: pair, wake: make(chan struct{}, 1), queue: newQueue(&pc.t.opts)}
 	if previous := pc.detour.Load(); previous != nil && previous.ended != nil {
 		now := pc.t.opts.Clock()
-		d.isCautious = now.Before(previous.trialEnd)
-		d.trialEnd = now.Add(detourTrial)
+		d.isCautious = now.Before(previous.cautionUntil)
+		d.cautionUntil = now.Add(detourFailureInterval)
 	}
 	pc.detour.Store(d)
 	return d

@@ -42,9 +42,9 @@ type ping struct {
 	// pings to the watcher. It is a pointer because the exported type Ping must
 	// stay comparable.
 	silentPeers *[]raft.NodeID
-	// roster lists the nodes that serve clients. Only the watcher sets it, and
+	// servingList has the nodes that serve clients. Only the watcher sets it, and
 	// only if it differs from the last one sent on this stream.
-	roster *roster
+	servingList *servingList
 	// work is what the sender says about background work.
 	work background.Signal
 }

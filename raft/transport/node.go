@@ -41,7 +41,7 @@ func (t nodeTransport) WatchAll(isWatcher bool) {
 
 // Serves reports whether a peer serves clients: it is up, has its finder port
 // open and is not about to stop. If this node does not ping the peer, the
-// answer comes from the watcher's roster. If no watcher is up in that case,
+// answer comes from the watcher's serving list. If no watcher is up in that case,
 // the result current is false, and the answer may be arbitrarily stale.
 func (t nodeTransport) Serves(node raft.NodeID) (serves, current bool) {
 	p := t.peer(node)

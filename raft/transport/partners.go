@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// pingPolicy decides which peers this node pings. It also holds the roster,
-// the list of serving nodes that the cluster's watcher sends. The roster
+// pingPolicy decides which peers this node pings. It also holds
+// the list of serving nodes that the cluster's watcher sends. That list
 // covers the peers that this node does not ping; see WatchAll.
 type pingPolicy struct {
 	// mu guards the fields below. It is acquired before peer.mu.
@@ -20,14 +20,14 @@ type pingPolicy struct {
 	isWatcher bool
 	// silentPeers lists the peers that do not answer. The slice is replaced, never modified.
 	silentPeers []raft.NodeID
-	// roster is the latest roster that this node has built or received, or nil.
-	roster *roster
-	// rosterCurrent is true if the node that built roster is up and is still the watcher.
-	rosterCurrent bool
+	// servingList is the latest serving list that this node has built or received, or nil.
+	servingList *servingList
+	// servingListCurrent is true if the node that built it is up and is still the watcher.
+	servingListCurrent bool
 }
 
-// roster is the list of serving nodes that the watcher sends to all others. It is immutable.
-type roster struct {
+// servingList is the list of serving nodes that the watcher sends to all others. It is immutable.
+type servingList struct {
 	// serving is sorted. nodeTransport.Serves defines when a node serves.
 	serving []raft.NodeID
 }
@@ -83,42 +83,42 @@ func (c *pingPolicy) servesLocked(p *peer) (serves, current bool) {
 	if s := p.state(); s.up || s.silent {
 		return s.serves, true
 	}
-	if c.roster != nil {
-		_, serves = slices.BinarySearch(c.roster.serving, p.id)
+	if c.servingList != nil {
+		_, serves = slices.BinarySearch(c.servingList.serving, p.id)
 	}
-	return serves, c.rosterCurrent
+	return serves, c.servingListCurrent
 }
 
-// publishSurvey records the result of a periodic check of all peers. It
+// publishSummary records the result of a periodic check of all peers. It
 // immediately pings the peers that need to learn of a change.
-func (t *Transport) publishSurvey(s survey) {
+func (t *Transport) publishSummary(s peersSummary) {
 	t.lateness.Store(int64(s.lateness))
 	c := &t.policy
 	c.mu.Lock()
 	silentChanged := !slices.Equal(c.silentPeers, s.silentPeers)
-	rosterChanged := false
+	servingListChanged := false
 	c.silentPeers = s.silentPeers
-	c.rosterCurrent = c.isWatcher || s.roster != nil
+	c.servingListCurrent = c.isWatcher || s.servingList != nil
 	if c.isWatcher {
-		if r := t.rosterLocked(); c.roster == nil || !slices.Equal(c.roster.serving, r.serving) {
-			c.roster = r
-			rosterChanged = true
+		if r := t.servingListLocked(); c.servingList == nil || !slices.Equal(c.servingList.serving, r.serving) {
+			c.servingList = r
+			servingListChanged = true
 		}
-	} else if s.roster != nil {
-		c.roster = s.roster
+	} else if s.servingList != nil {
+		c.servingList = s.servingList
 	}
 	c.mu.Unlock()
-	if rosterChanged || silentChanged {
+	if servingListChanged || silentChanged {
 		for _, p := range *t.peers.Load() {
-			if rosterChanged || p.state().isWatcher {
+			if servingListChanged || p.state().isWatcher {
 				wakeup.Send(p.pingNow)
 			}
 		}
 	}
 }
 
-// rosterLocked builds a new roster. A peer that is neither up nor silent yet keeps its status from the previous roster.
-func (t *Transport) rosterLocked() *roster {
+// servingListLocked builds a new serving list. A peer that is neither up nor silent yet keeps its status from the previous serving list.
+func (t *Transport) servingListLocked() *servingList {
 	peers := *t.peers.Load()
 	serving := make([]raft.NodeID, 0, len(peers)+1)
 	if t.finderOpen.Load() && !t.leaving.Load() {
@@ -130,23 +130,23 @@ func (t *Transport) rosterLocked() *roster {
 		}
 	}
 	slices.Sort(serving)
-	return &roster{serving}
+	return &servingList{serving}
 }
 
 // annotate completes an outgoing ping. If the recipient is the watcher, it
-// adds our silent peers. If this node is the watcher, it adds the roster
-// unless that equals lastSent, the last roster sent on the stream. It returns
+// adds our silent peers. If this node is the watcher, it adds the serving list
+// unless that equals lastSent, the last serving list sent on the stream. It returns
 // the new value for lastSent.
-func (c *pingPolicy) annotate(p *ping, recipient peerState, lastSent *roster) *roster {
+func (c *pingPolicy) annotate(p *ping, recipient peerState, lastSent *servingList) *servingList {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if recipient.isWatcher {
 		p.silentPeers = new(c.silentPeers)
 	}
 	p.isWatcher = c.isWatcher
-	if c.isWatcher && c.roster != lastSent {
-		p.roster = c.roster
-		return c.roster
+	if c.isWatcher && c.servingList != lastSent {
+		p.servingList = c.servingList
+		return c.servingList
 	}
 	return lastSent
 }

@@ -35,8 +35,8 @@ type peer struct {
 	// change.
 	active chan struct{}
 	idle   chan struct{}
-	// roster is the last roster that the peer has sent, or nil.
-	roster *roster
+	// servingList is the last serving list that the peer has sent, or nil.
+	servingList *servingList
 	// silentAt is when the method checkLiveness first found the peer silent. It is zero if the peer is not silent.
 	silentAt time.Time
 	removed  bool
@@ -108,8 +108,8 @@ type peerState struct {
 	pace                  pace
 	up, silent, isWatcher bool
 	// serves is true if the peer is up, has its finder port open, and is not about to stop.
-	serves bool
-	roster *roster
+	serves      bool
+	servingList *servingList
 }
 
 func (p *peer) state() peerState {
@@ -121,7 +121,7 @@ func (p *peer) state() peerState {
 func (p *peer) stateLocked() peerState {
 	l := &p.link
 	return peerState{pace: l.pace, up: l.up, silent: l.silent, isWatcher: l.isWatcher && l.up,
-		serves: l.up && l.finderOpen && !l.leaving, roster: p.roster}
+		serves: l.up && l.finderOpen && !l.leaving, servingList: p.servingList}
 }
 
 // copyReadTimesLocked copies the arrival times that the sockets have recorded into the link.
@@ -177,7 +177,7 @@ func (p *peer) handlePing(now time.Time, in ping, suspectAfter time.Duration) (c
 		// The peer needs our echo to consider us up, so do not wait for the next tick.
 		wakeup.Send(p.pingNow)
 	}
-	p.roster = in.roster
+	p.servingList = in.servingList
 	p.updatePaceLocked(now)
 	if p.link.pace == paceNone {
 		// This is the peer's final ping, or the peer has not learned yet that we want no more.

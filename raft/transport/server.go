@@ -241,7 +241,7 @@ func (t *Transport) receivePings(in *inboundStream, stream grpc.ServerStream) er
 	}
 	t.inbounds.register(in, livenessStream, sender.from)
 	socket := t.socketOf(stream.Context())
-	var lastRoster *roster
+	var lastServingList *servingList
 	for {
 		if in.isSuperseded() {
 			return errSuperseded
@@ -251,8 +251,8 @@ func (t *Transport) receivePings(in *inboundStream, stream grpc.ServerStream) er
 			return err
 		}
 		received := decodePing(sender.boot, wirePing)
-		lastRoster = cmp.Or(received.roster, lastRoster)
-		received.roster = lastRoster
+		lastServingList = cmp.Or(received.servingList, lastServingList)
+		received.servingList = lastServingList
 		t.handlePing(sender, received, socket)
 		if err := stream.RecvMsg(wirePing); err != nil {
 			t.pingsEnded(in, sender.from, err)

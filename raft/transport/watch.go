@@ -24,7 +24,7 @@ func (t *Transport) watchPeers() {
 		}
 		now := t.opts.Clock()
 		mayMarkDown := watch.mayMarkDown(now)
-		t.publishSurvey(t.checkPeers(now, &watch, mayMarkDown))
+		t.publishSummary(t.checkPeers(now, &watch, mayMarkDown))
 	}
 }
 
@@ -67,22 +67,22 @@ func (w *pauseWatch) recordPeerDelay(peer raft.NodeID, d delay) {
 	w.latePeerAt = d.time
 }
 
-// survey summarizes one periodic check of all peers.
-type survey struct {
+// peersSummary summarizes one periodic check of all peers.
+type peersSummary struct {
 	// silentPeers lists the silent peers in ascending order.
 	silentPeers []raft.NodeID
-	// roster is the list of serving nodes that the cluster's watcher (see WatchAll) has sent. It is nil unless the
+	// servingList is the list of serving nodes that the cluster's watcher (see WatchAll) has sent. It is nil unless the
 	// watcher is one of the peers and is up.
-	roster *roster
+	servingList *servingList
 	// lateness is the largest timeout extension of any peer or of this process.
 	lateness time.Duration
 }
 
 // checkPeers marks peers that have timed out as silent, and replaces the connections to those that have long been
 // silent.
-func (t *Transport) checkPeers(now time.Time, watch *pauseWatch, mayMarkDown bool) survey {
+func (t *Transport) checkPeers(now time.Time, watch *pauseWatch, mayMarkDown bool) peersSummary {
 	lateness := watch.delays.lateness(now)
-	s := survey{lateness: lateness}
+	s := peersSummary{lateness: lateness}
 	suspectAfter := t.opts.Timing.SuspectAfter + lateness
 	for _, p := range *t.peers.Load() {
 		v := p.checkLiveness(now, suspectAfter, mayMarkDown)
@@ -91,8 +91,8 @@ func (t *Transport) checkPeers(now time.Time, watch *pauseWatch, mayMarkDown boo
 		}
 		watch.recordPeerDelay(p.id, v.delay)
 		s.lateness = max(s.lateness, v.lateness)
-		if v.isWatcher && v.roster != nil {
-			s.roster = v.roster
+		if v.isWatcher && v.servingList != nil {
+			s.servingList = v.servingList
 		}
 		if v.silent {
 			s.silentPeers = append(s.silentPeers, p.id)

@@ -228,25 +228,25 @@ func joiningMutants() []*mutant {
 		{
 			name:    "joins-any-cluster-that-calls",
 			breaks:  "a new node joins only a cluster that its --join addresses lead to",
-			changes: in("gossip/roster.go", "return peer.ClusterID == r.choice.clusterID()", "return true"),
+			changes: in("gossip/members.go", "return peer.ClusterID == r.choice.clusterID()", "return true"),
 			killers: by("./tests/virtual", "TestNewNodesAtTheAddressOfAnOldSeed"),
 		},
 		{
 			name:    "joins-any-cluster-without-settings",
 			breaks:  "a new node without --join and --cluster-name joins no cluster that exists already",
-			changes: in("gossip/roster.go", "case !r.hasSeeds && r.isNamesake(peer):", "case !r.hasSeeds:"),
+			changes: in("gossip/members.go", "case !r.hasSeeds && r.isNamesake(peer):", "case !r.hasSeeds:"),
 			killers: by("./tests/virtual", "TestANodeWithoutSettingsAtTheAddressOfAnOldSeed"),
 		},
 		{
 			name:    "joins-the-quicker-of-two-clusters",
 			breaks:  "a new node waits if its --join addresses lead to two clusters",
-			changes: in("gossip/survey.go", "grace := surveyGrace\n", "grace := time.Duration(0)\n"),
+			changes: in("gossip/scan.go", "grace := scanGrace\n", "grace := time.Duration(0)\n"),
 			killers: by("./gossip", "TestSeedsOfTwoClusters"),
 		},
 		{
 			name:    "follows-any-new-node-into-its-cluster",
 			breaks:  "a new node follows only the node that has created a cluster",
-			changes: in("gossip/roster.go", " && entry.Node == 1", ""),
+			changes: in("gossip/members.go", " && entry.Node == 1", ""),
 			killers: by("./gossip", "TestNewNodesFollowOnlyAFounder"),
 		},
 		{

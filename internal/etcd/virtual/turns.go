@@ -59,7 +59,7 @@ type queue struct {
 	// waitingEtcds lists the etcds that have waiters, in the order in which they get turns.
 	waitingEtcds []*etcdState
 	byName       map[string]*etcdState
-	largeWrites  admit.Window
+	largeWrites  admit.WriteWindow
 }
 
 // etcdState is the state of one etcd in a queue. It exists while the etcd has turns or waiters.
@@ -127,7 +127,7 @@ func (sc *Scheduler) queueOf(group raft.GroupID) *queue {
 }
 
 // window returns the admission window of an etcd's group. It limits the bytes of large writes that are in flight.
-func (sc *Scheduler) window(etcd string) *admit.Window {
+func (sc *Scheduler) window(etcd string) *admit.WriteWindow {
 	group := sc.groupOf(etcd)
 	sc.mu.Lock()
 	defer sc.mu.Unlock()

@@ -24,7 +24,7 @@
 //
 // A large request reserves six times its length. A read or a script that needs more than it can get ends without
 // effect, waits, and runs again. So does a write with a large response, whose size the leader learns before the write
-// enters the log. Large writes also pass the [Window] of their group. While work waits, the gate forces garbage
+// enters the log. Large writes also pass the [WriteWindow] of their group. While work waits, the gate forces garbage
 // collections, and closes stalled connections that hold memory.
 //
 // Known gaps:

@@ -20,7 +20,7 @@ type Throttle struct {
 	Rate func() int64
 
 	// window is used only for its queue and flows. Its size limit does not apply.
-	window Window
+	window WriteWindow
 	// nextWriteAt is when the next write may pass.
 	nextWriteAt time.Time
 	// armed is true while a timer is about to call grant.

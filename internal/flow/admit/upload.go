@@ -45,7 +45,7 @@ const (
 // lane admits uploads with their whole lengths.
 type lane struct {
 	index   laneIndex
-	window  Window
+	window  WriteWindow
 	members map[*Upload]struct{}
 }
 

@@ -9,12 +9,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
-// Window limits the bytes of large writes that are in flight in one group. Memory alone
+// WriteWindow limits the bytes of large writes that are in flight in one group. Memory alone
 // would admit more than a group can commit before the writes time out, and small writes
 // would queue behind them.
 //
 // The zero value is an empty window. It must be used with one gate only, whose lock guards it.
-type Window struct {
+type WriteWindow struct {
 	queue queue
 	// flows has an entry for each connection with waiters.
 	flows     map[*Owner]*flow
@@ -23,7 +23,7 @@ type Window struct {
 	sizeBytes int
 }
 
-// WindowBytes is the size of a Window. It equals what a leader may have in flight to a
+// WindowBytes is the size of a WriteWindow. It equals what a leader may have in flight to a
 // follower.
 const WindowBytes = 4 << 20
 
@@ -33,7 +33,7 @@ const WindowPartMax = WindowBytes * 3 / 4
 // Enter waits until a write fits into the window, or the window is empty. The caller may hold a reservation, but must
 // not wait for one before it calls the returned function. The error is ErrBusy. The wait ends with ctx, or if the
 // connection closes meanwhile.
-func (o *Owner) Enter(ctx context.Context, window *Window, bytes int) (leave func(), err error) {
+func (o *Owner) Enter(ctx context.Context, window *WriteWindow, bytes int) (leave func(), err error) {
 	if o == nil {
 		return func() {}, nil
 	}
@@ -41,7 +41,7 @@ func (o *Owner) Enter(ctx context.Context, window *Window, bytes int) (leave fun
 }
 
 // enter implements Enter. It calls the function onWait, with the gate's lock held, if the window has waiters.
-func (o *Owner) enter(ctx context.Context, window *Window, bytes int, onWait func()) (leave func(), err error) {
+func (o *Owner) enter(ctx context.Context, window *WriteWindow, bytes int, onWait func()) (leave func(), err error) {
 	g := o.gate
 	if o.Gone() { // A write must take effect even if its client has not waited for the reply.
 		o = g.Anonymous()
@@ -74,7 +74,7 @@ func (o *Owner) enter(ctx context.Context, window *Window, bytes int, onWait fun
 	}), nil
 }
 
-func (w *Window) flowOf(o *Owner) *flow {
+func (w *WriteWindow) flowOf(o *Owner) *flow {
 	if w.flows == nil {
 		w.flows = make(map[*Owner]*flow)
 	}
@@ -84,11 +84,11 @@ func (w *Window) flowOf(o *Owner) *flow {
 	return w.flows[o]
 }
 
-func (w *Window) hasRoom(bytes int) bool {
+func (w *WriteWindow) hasRoom(bytes int) bool {
 	return w.usedBytes == 0 || w.usedBytes+bytes <= cmp.Or(w.sizeBytes, WindowBytes)
 }
 
-func (w *Window) grant() {
+func (w *WriteWindow) grant() {
 	for w.queue.length > 0 {
 		next := w.queue.head()
 		if !w.hasRoom(next.cost) {

@@ -9,7 +9,7 @@ import (
 
 func TestAWindowAdmitsWritesThatFitOrOneOversizedWrite(t *testing.T) {
 	withNode(t, func(t *testing.T, n *testNode) {
-		var window Window
+		var window WriteWindow
 		enter := func(bytes int) (func(), error) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()

@@ -52,10 +52,10 @@ type Options struct {
 
 // Connector makes the connections of one client. It is safe for concurrent use.
 type Connector struct {
-	options Options
-	network network
-	history history
-	pacer   pacer
+	options     Options
+	network     network
+	history     history
+	dialBackoff dialBackoff
 	// lastConnectTime is the duration of the last attempt that succeeded.
 	lastConnectTime atomic.Int64
 	// hasDialed is true once a socket has opened.
@@ -121,7 +121,7 @@ func (c *Connector) start(key spareKey, offerTime time.Duration) *attempt {
 	c.background(func() {
 		defer c.end(key, a)
 		began := time.Now()
-		l, err := c.find(a.ctx, key.target, c.history.plan(key.target, c.options.Servers, c.pacer.headStart()))
+		l, err := c.find(a.ctx, key.target, c.history.plan(key.target, c.options.Servers, c.dialBackoff.headStart()))
 		if err != nil {
 			a.failed <- err
 			return

@@ -55,7 +55,7 @@ func (c *Connector) askServers(ctx, directCtx context.Context, target Target, se
 	}
 	ctx, giveUp := context.WithCancelCause(ctx)
 	defer giveUp(nil)
-	l, err := race(ctx, len(servers), c.pacer.headStart(), func(ctx context.Context, i int) (*link, error) {
+	l, err := race(ctx, len(servers), c.dialBackoff.headStart(), func(ctx context.Context, i int) (*link, error) {
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}

@@ -39,25 +39,25 @@ func (c *Connector) open(ctx context.Context, addr string, viaTunnel *tunnel) (*
 	if viaTunnel != nil { // Tunnels have their own pauses.
 		return c.identify(ctx, addr, viaTunnel, func() {})
 	}
-	if err := c.pacer.check(addr); err != nil {
+	if err := c.dialBackoff.check(addr); err != nil {
 		return nil, err
 	}
 	began := time.Now()
 	var dialTime atomic.Int64
 	l, err := c.identify(ctx, addr, nil, func() {
 		dialTime.Store(int64(time.Since(began)))
-		c.pacer.recordAccepted(addr)
+		c.dialBackoff.recordAccepted(addr)
 		c.connectAhead(addr, time.Since(began))
 	})
 	if err == nil {
-		c.pacer.recordResponse(addr, time.Since(began)-time.Duration(dialTime.Load()))
+		c.dialBackoff.recordResponse(addr, time.Since(began)-time.Duration(dialTime.Load()))
 	} else if ctx.Err() == nil {
-		c.pacer.recordFailure(addr, err)
+		c.dialBackoff.recordFailure(addr, err)
 	}
 	return l, err
 }
 
-// identify is like open, without the pacer. It calls the function onConnected when the socket is connected.
+// identify is like open, without the backoff. It calls the function onConnected when the socket is connected.
 func (c *Connector) identify(ctx context.Context, addr string, viaTunnel *tunnel, onConnected func()) (*link, error) {
 	l := &link{tunnel: viaTunnel}
 	creds := &sealableCredentials{onConnected: onConnected, TransportCredentials: CountingCredentials(c.options.Credentials, l.countReceived)}

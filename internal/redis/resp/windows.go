@@ -37,7 +37,7 @@ func (r *request) windowBytes() int {
 
 // writeWindow is the window for the large writes of all connections to one group.
 type writeWindow struct {
-	admit.Window
+	admit.WriteWindow
 	// failures counts the writes that have used up their time.
 	failures atomic.Uint64
 }

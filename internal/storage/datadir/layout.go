@@ -83,7 +83,7 @@ const namesShownMax = 5
 // they are empty, so that they can be mount points. The log is claimed before anything else is created, so a directory
 // no longer counts as new after a crash during the first start.
 func (l Layout) Check(fs vfs.FS, dir string) error {
-	found, err := l.survey(fs, dir)
+	found, err := l.inventory(fs, dir)
 	if err != nil {
 		return WrapError(dir, err)
 	}
@@ -107,12 +107,12 @@ func (l Layout) Check(fs vfs.FS, dir string) error {
 
 // Unlisted returns the paths in dir that neither the layout nor a store accounts for, relative to dir.
 func (l Layout) Unlisted(fs vfs.FS, dir string) ([]string, error) {
-	found, err := l.survey(fs, dir)
+	found, err := l.inventory(fs, dir)
 	return found.unlisted, err
 }
 
-// survey describes a data directory. Its paths are relative to that directory.
-type survey struct {
+// inventory describes a data directory. Its paths are relative to that directory.
+type inventory struct {
 	// wasUsed is true if a node or host has run in the directory.
 	wasUsed bool
 	// inLayout lists the entries that have a name of the layout.
@@ -123,7 +123,7 @@ type survey struct {
 	unlisted []string
 }
 
-func (l Layout) survey(fs vfs.FS, dir string) (found survey, err error) {
+func (l Layout) inventory(fs vfs.FS, dir string) (found inventory, err error) {
 	names, err := fs.List(dir)
 	if errors.Is(err, os.ErrNotExist) {
 		return found, nil

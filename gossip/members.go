@@ -11,61 +11,61 @@ import (
 )
 
 const (
-	// strangersMax limits the foreign clusters that a roster remembers.
-	strangersMax = 8
+	// foreignClustersMax limits the foreign clusters that a table remembers.
+	foreignClustersMax = 8
 	// strangerTTL is how long it remembers one. A cluster tries its seed addresses every joinPauseMax.
 	strangerTTL = 6 * joinPauseMax
 )
 
-// roster holds the other members, and decides whom this node accepts. It does no I/O, and is not safe for concurrent use.
+// memberTable holds the other members, and decides whom this node accepts. It does no I/O, and is not safe for concurrent use.
 //
-// memberlist cannot drop a member that still responds. So the roster also holds members that it does not accept, or no
+// memberlist cannot drop a member that still responds. So the table also holds members that it does not accept, or no
 // longer, and hides them.
-type roster struct {
+type memberTable struct {
 	// own is this node's metadata.
 	own Meta
 	// isStrict is Options.Strict, and hasSeeds is true if Options.Join is not empty.
 	isStrict, hasSeeds bool
 	// members is keyed by memberlist's names.
-	members map[string]*rosterEntry
+	members map[string]*memberEntry
 	// visible caches the result of list. It is nil after a change.
 	visible []Member
 
-	// choice is the result of the survey with the number choiceSurvey. lastSurvey is the number of the latest survey
+	// choice is the result of the scan with the number choiceScan. lastScan is the number of the latest scan
 	// that has begun.
-	choice                   Choice
-	choiceSurvey, lastSurvey uint64
+	choice               Choice
+	choiceScan, lastScan uint64
 	// sightings holds the answers that choice is based on.
 	sightings []sighting
-	// strangers holds the clusters whose members were refused while this node was choosing, by id.
-	strangers map[string]stranger
+	// foreignClusters holds the clusters whose members were refused while this node was choosing, by id.
+	foreignClusters map[string]foreignCluster
 }
 
-type rosterEntry struct {
+type memberEntry struct {
 	Member
 	// wasNew is true if this node has known the member without a cluster.
 	wasNew bool
-	// next is set if the member has joined a cluster that this node has not chosen. It replaces Member when a survey
+	// next is set if the member has joined a cluster that this node has not chosen. It replaces Member when a scan
 	// with a number above nextAfter ends. Until then the member stays visible, because it may be a seed: an init on this
 	// node must ask it, or it would create a second cluster.
 	next      *Meta
 	nextAfter uint64
 }
 
-type stranger struct {
+type foreignCluster struct {
 	Lead
 	seenAt time.Time
 }
 
-func newRoster(o Options) *roster {
-	return &roster{own: o.Meta, isStrict: o.Strict, hasSeeds: len(o.Join) > 0, members: make(map[string]*rosterEntry), strangers: make(map[string]stranger)}
+func newMemberTable(o Options) *memberTable {
+	return &memberTable{own: o.Meta, isStrict: o.Strict, hasSeeds: len(o.Join) > 0, members: make(map[string]*memberEntry), foreignClusters: make(map[string]foreignCluster)}
 }
 
 // isChoosing reports whether this node has no cluster, and joins only the one that its settings lead to.
-func (r *roster) isChoosing() bool { return r.isStrict && r.own.ClusterID == "" }
+func (r *memberTable) isChoosing() bool { return r.isStrict && r.own.ClusterID == "" }
 
 // accepts reports whether this node gossips with a peer.
-func (r *roster) accepts(peer Meta) bool {
+func (r *memberTable) accepts(peer Meta) bool {
 	switch {
 	case !r.isChoosing():
 		return r.own.ClusterID == "" || peer.ClusterID == "" || peer.ClusterID == r.own.ClusterID
@@ -78,13 +78,13 @@ func (r *roster) accepts(peer Meta) bool {
 }
 
 // isNamesake reports whether a peer has the name that this node's cluster must have.
-func (r *roster) isNamesake(peer Meta) bool {
+func (r *memberTable) isNamesake(peer Meta) bool {
 	return peer.ClusterName != "" && peer.ClusterName == r.own.ClusterName
 }
 
-// acceptsList reports whether this node takes over the members that another node knows. One stranger among them does not
-// forbid it, because the other node cannot drop that stranger.
-func (r *roster) acceptsList(peers []Member) bool {
+// acceptsList reports whether this node takes over the members that another node knows. One foreign member among them does not
+// forbid it, because the other node cannot drop that member.
+func (r *memberTable) acceptsList(peers []Member) bool {
 	isWelcome := func(m Member) bool { return m.ClusterID != "" && r.accepts(m.Meta) }
 	if slices.ContainsFunc(peers, isWelcome) {
 		return true
@@ -98,29 +98,29 @@ func (r *roster) acceptsList(peers []Member) bool {
 }
 
 // put adds or updates a member.
-func (r *roster) put(name string, m Member) {
+func (r *memberTable) put(name string, m Member) {
 	wasNew := m.ClusterID == ""
 	if old := r.members[name]; old != nil {
 		wasNew = wasNew || old.wasNew
 	}
-	r.members[name] = &rosterEntry{Member: m, wasNew: wasNew}
+	r.members[name] = &memberEntry{Member: m, wasNew: wasNew}
 	r.visible = nil
 }
 
-func (r *roster) remove(name string) {
+func (r *memberTable) remove(name string) {
 	delete(r.members, name)
 	r.visible = nil
 }
 
-func (r *roster) setOwn(m Meta) {
+func (r *memberTable) setOwn(m Meta) {
 	r.own = m
 	r.visible = nil
 }
 
 // noteRefused records the metadata of a peer that this node does not accept. It reports whether that is news, which may
 // change the members or the choice.
-func (r *roster) noteRefused(name string, peer Member, now time.Time) (isNews bool) {
-	isNews = r.noteStranger(peer, now)
+func (r *memberTable) noteRefused(name string, peer Member, now time.Time) (isNews bool) {
+	isNews = r.noteForeignCluster(peer, now)
 	entry := r.members[name]
 	switch {
 	case entry == nil || entry.Meta == peer.Meta:
@@ -129,40 +129,40 @@ func (r *roster) noteRefused(name string, peer Member, now time.Time) (isNews bo
 		r.put(name, peer)
 		return true
 	case entry.next == nil:
-		entry.nextAfter = r.lastSurvey
+		entry.nextAfter = r.lastScan
 		isNews = true
 	}
 	entry.next = &peer.Meta
 	return isNews
 }
 
-// noteStranger records that the cluster of a peer has contacted this node, and reports whether that is news.
-func (r *roster) noteStranger(peer Member, now time.Time) (isNews bool) {
+// noteForeignCluster records that the cluster of a peer has contacted this node, and reports whether that is news.
+func (r *memberTable) noteForeignCluster(peer Member, now time.Time) (isNews bool) {
 	if !r.isChoosing() || peer.ClusterID == "" {
 		return false
 	}
-	maps.DeleteFunc(r.strangers, func(_ string, s stranger) bool { return now.Sub(s.seenAt) > strangerTTL })
-	known, isKnown := r.strangers[peer.ClusterID]
-	if !isKnown && len(r.strangers) == strangersMax {
+	maps.DeleteFunc(r.foreignClusters, func(_ string, s foreignCluster) bool { return now.Sub(s.seenAt) > strangerTTL })
+	known, isKnown := r.foreignClusters[peer.ClusterID]
+	if !isKnown && len(r.foreignClusters) == foreignClustersMax {
 		return false
 	}
 	if !isKnown {
 		known.Lead = Lead{Meta: peer.Meta, Via: peer.GossipAddr}
 	}
 	known.seenAt = now
-	r.strangers[peer.ClusterID] = known
+	r.foreignClusters[peer.ClusterID] = known
 	return !isKnown
 }
 
-// beginSurvey returns the number of a new survey of the seeds.
-func (r *roster) beginSurvey() uint64 {
-	r.lastSurvey++
-	return r.lastSurvey
+// beginScan returns the number of a new scan of the seeds.
+func (r *memberTable) beginScan() uint64 {
+	r.lastScan++
+	return r.lastScan
 }
 
-// endSurvey chooses a cluster from what a survey has found, unless a later survey has ended already.
-func (r *roster) endSurvey(survey uint64, found findings) {
-	if survey < r.choiceSurvey {
+// endScan chooses a cluster from what a scan has found, unless a later scan has ended already.
+func (r *memberTable) endScan(scan uint64, found findings) {
+	if scan < r.choiceScan {
 		return
 	}
 	// An address that falls silent keeps its last answer. Otherwise a node that waits between two clusters would join the
@@ -171,7 +171,7 @@ func (r *roster) endSurvey(survey uint64, found findings) {
 	r.sightings = append(slices.DeleteFunc(r.sightings, hasNewAnswer), found.sightings...)
 	var founders []Member
 	for _, entry := range r.members {
-		if entry.next != nil && survey > entry.nextAfter {
+		if entry.next != nil && scan > entry.nextAfter {
 			entry.Meta, entry.next = *entry.next, nil
 		}
 		// The node that creates a cluster gets the id 1.
@@ -183,21 +183,21 @@ func (r *roster) endSurvey(survey uint64, found findings) {
 		// The seeds may belong to another cluster than the founder's, which may only have had this node's address.
 		founders = nil
 	}
-	r.choice, r.choiceSurvey = choose(r.own.ClusterName, r.sightings, founders), survey
+	r.choice, r.choiceScan = choose(r.own.ClusterName, r.sightings, founders), scan
 	r.visible = nil
 }
 
 // currentChoice returns the choice, together with the clusters that it leaves out.
-func (r *roster) currentChoice(now time.Time) Choice {
+func (r *memberTable) currentChoice(now time.Time) Choice {
 	if !r.isChoosing() {
 		return Choice{}
 	}
 	choice := r.choice
 	choice.Leads = slices.Clone(choice.Leads)
 	var ignored []Lead
-	for _, id := range slices.Sorted(maps.Keys(r.strangers)) {
+	for _, id := range slices.Sorted(maps.Keys(r.foreignClusters)) {
 		isLed := slices.ContainsFunc(choice.Leads, func(l Lead) bool { return l.ClusterID == id })
-		if s := r.strangers[id]; !isLed && now.Sub(s.seenAt) <= strangerTTL {
+		if s := r.foreignClusters[id]; !isLed && now.Sub(s.seenAt) <= strangerTTL {
 			ignored = append(ignored, s.Lead)
 		}
 	}
@@ -222,7 +222,7 @@ func (r *roster) currentChoice(now time.Time) Choice {
 }
 
 // list returns the accepted members, as Gossip.Members describes. The caller must not modify the result.
-func (r *roster) list() []Member {
+func (r *memberTable) list() []Member {
 	if r.visible == nil {
 		var accepted []Member
 		for _, entry := range r.members {
@@ -236,7 +236,7 @@ func (r *roster) list() []Member {
 }
 
 // hasAddr reports whether an accepted member has this gossip address.
-func (r *roster) hasAddr(gossipAddr string) bool {
+func (r *memberTable) hasAddr(gossipAddr string) bool {
 	for _, entry := range r.members {
 		if entry.GossipAddr == gossipAddr && r.accepts(entry.Meta) {
 			return true

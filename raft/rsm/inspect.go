@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// surveyWait limits how long a survey waits for a node. A survey asks several nodes about their replicas of a group.
-const surveyWait = 2 * time.Second
+// inspectWait limits how long an inspection waits for a node. An inspection asks several nodes about their replicas of a group.
+const inspectWait = 2 * time.Second
 
 // report describes a node's replica of a group. It is the JSON response to opInspect.
 type report struct {
@@ -45,7 +45,7 @@ func (h *Host) serveInspect(r request) answer {
 	}
 	result := h.inspect(groupName{r.group, r.foundersHash})
 	for _, node := range nodesOf(m.All()) {
-		h.transport.Ask(node) // Ping the node. The next survey sees the result.
+		h.transport.Ask(node) // Ping the node. The next inspection sees the result.
 		if h.transport.Alive(node) {
 			result.Reaches = append(result.Reaches, node)
 		}
@@ -79,14 +79,14 @@ func (h *Host) inspect(name groupName) report {
 	}
 }
 
-// reports has an element for each node that has answered a survey.
+// reports has an element for each node that has answered an inspection.
 type reports map[raft.NodeID]report
 
 func (rs reports) nodes() []raft.NodeID { return slices.Sorted(maps.Keys(rs)) }
 
-// survey asks all of the nodes at once about their replicas of the group, and about which members of m they can reach.
-func (g *Group) survey(ctx context.Context, nodes []raft.NodeID, m raft.Membership) reports {
-	ctx, cancel := context.WithTimeout(ctx, surveyWait)
+// inspectAll asks all of the nodes at once about their replicas of the group, and about which members of m they can reach.
+func (g *Group) inspectAll(ctx context.Context, nodes []raft.NodeID, m raft.Membership) reports {
+	ctx, cancel := context.WithTimeout(ctx, inspectWait)
 	defer cancel()
 	question := g.request(opInspect, m.Encode())
 	answers := make([]*report, len(nodes))

@@ -9,32 +9,32 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
-// A survey ends when all seeds have answered or failed. Once there is a cluster to join, the remaining seeds get only
+// A scan ends when all seeds have answered or failed. Once there is a cluster to join, the remaining seeds get only
 // one of these times, so that they delay the node little.
 const (
-	surveyGrace = tcpTimeout
-	// surveyGraceIfSilent applies to an address that did not answer in the previous survey.
-	surveyGraceIfSilent = 250 * time.Millisecond
+	scanGrace = tcpTimeout
+	// scanGraceIfSilent applies to an address that did not answer in the previous scan.
+	scanGraceIfSilent = 250 * time.Millisecond
 )
 
 // Choice returns where the settings of this node lead. It is empty if the node has a cluster, or is not strict.
 func (g *Gossip) Choice() Choice {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.roster.currentChoice(time.Now())
+	return g.memberTable.currentChoice(time.Now())
 }
 
 func (g *Gossip) isChoosing() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.roster.isChoosing()
+	return g.memberTable.isChoosing()
 }
 
 // chooseAndJoin looks at all seeds, chooses a cluster, and only then joins. It returns the seeds that did not answer.
 func (g *Gossip) chooseAndJoin(ctx context.Context) (failedAttempts []attempt) {
 	g.mu.Lock()
-	number := g.roster.beginSurvey()
-	s := &survey{gossip: g, wasSilent: g.silentTargets, findings: findings{isSilent: make(map[string]bool)}}
+	number := g.memberTable.beginScan()
+	s := &scan{gossip: g, wasSilent: g.silentTargets, findings: findings{isSilent: make(map[string]bool)}}
 	s.hurry, s.hurryUp = context.WithCancel(g.news)
 	g.mu.Unlock()
 	defer s.hurryUp()
@@ -46,9 +46,9 @@ func (g *Gossip) chooseAndJoin(ctx context.Context) (failedAttempts []attempt) {
 	s.reachesAnySeed = len(failedAttempts) < len(g.options.Join)
 
 	g.mu.Lock()
-	previous := g.roster.choice
-	g.roster.endSurvey(number, s.findings)
-	choice := g.roster.choice
+	previous := g.memberTable.choice
+	g.memberTable.endScan(number, s.findings)
+	choice := g.memberTable.choice
 	g.silentTargets = s.isSilent
 	if choice.Obstacle != "" {
 		// The node waits anyway, and a slow answer may remove the obstacle.
@@ -62,7 +62,7 @@ func (g *Gossip) chooseAndJoin(ctx context.Context) (failedAttempts []attempt) {
 
 	var joins sync.WaitGroup
 	for _, gossipAddr := range g.addrsToJoin(choice, s.sightings) {
-		// The next survey repeats a join that fails.
+		// The next scan repeats a join that fails.
 		joins.Go(func() { _, _ = g.list.Join([]string{gossipAddr}) })
 	}
 	joins.Wait()
@@ -94,21 +94,21 @@ func (g *Gossip) knowsAsSeen(s sighting) bool {
 	return isKnown && slices.Contains(g.Members(), owner)
 }
 
-// survey looks at each address of each seed once.
-type survey struct {
+// scan looks at each address of each seed once.
+type scan struct {
 	gossip *Gossip
-	// wasSilent has the seeds and gossip addresses that did not answer in the previous survey.
+	// wasSilent has the seeds and gossip addresses that did not answer in the previous scan.
 	wasSilent map[string]bool
 	// hurry ends when a seed leads to a cluster, or when gossip has news of one.
 	hurry   context.Context
 	hurryUp context.CancelFunc
 
-	// mu guards findings while the survey runs.
+	// mu guards findings while the scan runs.
 	mu sync.Mutex
 	findings
 }
 
-// findings is the result of a survey.
+// findings is the result of a scan.
 type findings struct {
 	sightings []sighting
 	// isSilent has the gossip addresses that did not answer, and the nameKey of each seed that did not resolve.
@@ -121,7 +121,7 @@ func nameKey(seed string) string { return "name " + seed }
 
 // visitSeed looks at the addresses of a seed. It fails if the name does not resolve, or if there are other nodes and
 // none of them answers.
-func (s *survey) visitSeed(ctx context.Context, seed string) error {
+func (s *scan) visitSeed(ctx context.Context, seed string) error {
 	var targets []string
 	err := s.try(ctx, nameKey(seed), func(ctx context.Context) (err error) {
 		targets, err = s.gossip.resolve(ctx, seed)
@@ -139,7 +139,7 @@ func (s *survey) visitSeed(ctx context.Context, seed string) error {
 	return joinErrors(failures)
 }
 
-func (s *survey) visit(ctx context.Context, seed, gossipAddr string) error {
+func (s *scan) visit(ctx context.Context, seed, gossipAddr string) error {
 	members, err := s.gossip.look(ctx, gossipAddr)
 	if err != nil {
 		return err
@@ -154,12 +154,12 @@ func (s *survey) visit(ctx context.Context, seed, gossipAddr string) error {
 	return nil
 }
 
-// try runs one step, which it cancels if the survey is in a hurry and the step's grace has passed. It records a failure
+// try runs one step, which it cancels if the scan is in a hurry and the step's grace has passed. It records a failure
 // under the given key.
-func (s *survey) try(ctx context.Context, key string, step func(context.Context) error) error {
-	grace := surveyGrace
+func (s *scan) try(ctx context.Context, key string, step func(context.Context) error) error {
+	grace := scanGrace
 	if s.wasSilent[key] {
-		grace = surveyGraceIfSilent
+		grace = scanGraceIfSilent
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

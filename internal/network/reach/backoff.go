@@ -22,10 +22,10 @@ const (
 
 var errUnanswered = status.Error(codes.Unavailable, "the node accepts connections, but does not respond")
 
-// pacer slows down connections to an address that accepts them, but closes them or does not respond. An overloaded node
+// dialBackoff slows down connections to an address that accepts them, but closes them or does not respond. An overloaded node
 // does that, and each further handshake adds to its load. An address that refuses connections is not slowed down: trying
 // it is cheap, and a node that has restarted should be found at once.
-type pacer struct {
+type dialBackoff struct {
 	// mu guards the following fields.
 	mu sync.Mutex
 	// addrs has the addresses whose last connection was not answered. It is cleared when it reaches targetsMax.
@@ -45,7 +45,7 @@ type unansweredConns struct {
 }
 
 // check returns an error if it is too early for another connection to the address.
-func (p *pacer) check(addr string) error {
+func (p *dialBackoff) check(addr string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if u := p.addrs[addr]; u != nil && time.Now().Before(u.retryAt) {
@@ -55,7 +55,7 @@ func (p *pacer) check(addr string) error {
 }
 
 // recordAccepted records that the address has accepted a connection.
-func (p *pacer) recordAccepted(addr string) {
+func (p *dialBackoff) recordAccepted(addr string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.addrs == nil || len(p.addrs) >= targetsMax {
@@ -74,7 +74,7 @@ func (p *pacer) recordAccepted(addr string) {
 }
 
 // recordFailure records why a connection has failed, for example because of a wrong certificate.
-func (p *pacer) recordFailure(addr string, err error) {
+func (p *dialBackoff) recordFailure(addr string, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if u := p.addrs[addr]; u != nil {
@@ -83,7 +83,7 @@ func (p *pacer) recordFailure(addr string, err error) {
 }
 
 // recordResponse ends the pauses of an address.
-func (p *pacer) recordResponse(addr string, latency time.Duration) {
+func (p *dialBackoff) recordResponse(addr string, latency time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.addrs, addr)
@@ -92,7 +92,7 @@ func (p *pacer) recordResponse(addr string, latency time.Duration) {
 
 // headStart returns how long a node's own address is tried before servers are asked for a tunnel. It grows if nodes
 // respond slowly, because tunnels would multiply the connections of a cluster that is merely busy.
-func (p *pacer) headStart() time.Duration {
+func (p *dialBackoff) headStart() time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return min(max(headStart, 3*p.latency), headStartMax)
