@@ -22,36 +22,28 @@
 //
 // # Terms
 //
-//   - The program is the application that uses this package.
 //   - The founders are the nodes with which a group began.
-//   - The boot number identifies one process of a node. It grows with each start.
-//   - A stamp is a number that a data directory issues as it makes progress. Stamps only grow, so they reveal an older
-//     copy of the directory.
-//   - A partner is a node with which this node shares a group.
 //   - The roster is a node's list of the nodes that it knows, each with its directory ID, address and latest stamp.
 //   - A greeting is the handshake in which two nodes compare their rosters.
-//   - A twin is a second process that runs with the same node ID.
 //   - A recovery lets a group that has lost its majority continue from one replica, the survivor. Its floor is a
 //     replica ID: the recovery excludes all replicas with lower IDs, except for the survivor.
 //   - A decision records a recovery or a deletion of a group. The ledger is a node's file of all decisions.
 //   - A replica is fenced if a decision forbids it to serve.
-//   - A control command is a command that this package proposes and applies itself, to restore or delete a group. The
-//     phase record is the record in a group's state that says whether the group serves, is being restored, or is
-//     deleted.
 //
 // # At most once
 //
 // A node has numbered slots for each group, and a proposal holds one until it returns. The proposal
-// also has a serial: the boot number of its process, and a counter. The group stores the
+// also has a serial: the boot number of its process, which grows with each start, and a counter. The group stores the
 // latest serial of each slot, with the outcome. It applies a command with a later serial, repeats the
 // outcome for the same serial, and ignores an earlier one. So a proposal can be sent any number of
 // times, and no record has to expire.
 //
 // # Restores
 //
-// A restore is a numbered series of control commands, which write keys into an empty group. From the first of them to
-// the last, the phase record makes the group refuse reads and other commands. The last one is proposed only after the
-// backup's checksum is verified.
+// To restore or delete a group, the package proposes and applies commands of its own, the control commands. A restore is
+// a numbered series of them, which write keys into an empty group. From the first to the last, a record in the group's
+// state, the phase, makes it refuse reads and other commands. The last one is proposed only after the backup's checksum
+// is verified.
 //
 // # Decisions
 //

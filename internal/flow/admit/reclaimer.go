@@ -6,8 +6,19 @@ import (
 	"time"
 )
 
+// A waiter normally gets its memory when other work ends a reservation. That is not enough, because the gate measures the
+// heap, and nothing tells it when the heap shrinks. A queue could wait for ever for three reasons:
+//
+//   - The heap is full of garbage. Go collects in proportion to allocations, and work that waits allocates nothing.
+//   - A client holds memory, because it neither reads its replies nor sends the rest of its request.
+//   - The head of the queue needs more than is ever free below the ceiling.
+//
+// So one goroutine, the reclaimer, runs while anything waits. Each round collects garbage, grants what now fits, lets
+// an oversized head run alone, and evicts stalled clients. Eviction comes last, because only it harms a client, and the
+// steps before it may make it needless.
+
 const (
-	// pauseMin and pauseMax bound the time between two forced garbage collections.
+	// pauseMin and pauseMax bound the time between two rounds of the reclaimer.
 	pauseMin = 20 * time.Millisecond
 	pauseMax = time.Second
 	// settleTime is how long the stores get to release the memory of earlier work, before a
@@ -23,7 +34,8 @@ func (g *Gate) startReclaimer() {
 	g.startWatching()
 }
 
-// startWatching is like startReclaimer for a wait that garbage collections cannot end, but evictions can.
+// startWatching starts the reclaimer without requesting a garbage collection. It is for a wait that only an eviction can
+// end, where a collection would waste processor time.
 func (g *Gate) startWatching() {
 	if !g.memory.isReclaiming && g.ctx.Err() == nil {
 		g.memory.isReclaiming = true
@@ -31,8 +43,7 @@ func (g *Gate) startWatching() {
 	}
 }
 
-// reclaim frees memory until nobody waits: it collects garbage and disconnects stalled clients. It spends about a fifth
-// of its time collecting garbage.
+// reclaim runs rounds until nobody waits.
 func (g *Gate) reclaim() {
 	// holders are the connections that hold much memory which only their client can free.
 	var holders map[*Owner]progress
@@ -41,6 +52,7 @@ func (g *Gate) reclaim() {
 		if g.takeCollectionWish() {
 			g.options.Heap.Collect()
 		}
+		// Collect for about a fifth of the time, so that the running work, which frees the memory, keeps its processors.
 		pause := min(max(4*time.Since(began), pauseMin), pauseMax)
 
 		g.mu.Lock()
@@ -50,6 +62,7 @@ func (g *Gate) reclaim() {
 		g.grantAlone(holders)
 		stalled := append(g.pickStalled(holders), g.pickStalledUploads(holders)...)
 		g.mu.Unlock()
+		// Evict without the lock, because disconnecting runs the port's code.
 		for _, o := range stalled {
 			o.evict()
 		}
@@ -74,6 +87,8 @@ func (g *Gate) takeCollectionWish() bool {
 	return isWanted
 }
 
+// finishReclaimer reports whether the reclaimer must end. It decides under the lock, so a new waiter either keeps this
+// goroutine running or starts another.
 func (g *Gate) finishReclaimer() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -81,11 +96,16 @@ func (g *Gate) finishReclaimer() bool {
 	return !g.memory.isReclaiming
 }
 
-// grantAlone handles a waiter at the head of the queue that does not fit although no large
-// work is running. It must follow a garbage collection. It lets the request exceed the
-// ceiling, or refuses it if waiting cannot free enough memory.
+// grantAlone decides about a request at the head of the queue that does not fit below the ceiling, although no other
+// large request is running. No reservation will end that could make room, so the request would block the queue for ever.
+// Refusing it at once would be wrong too: the ceiling is low because many requests run at a time and their costs are
+// estimates, but a single one can safely use more.
+//
+// Two rules keep that safe. Only one large request runs above the ceiling, because its reservation ends the loop. And
+// the caller has just collected garbage, so the size of the heap is what is really in use.
 func (g *Gate) grantAlone(holders map[*Owner]progress) {
 	budget := g.Budget()
+	// pending is the memory that only clients can free, and unmoved is the part whose clients have shown no progress yet.
 	pending, unmoved := 0, 0
 	for o, last := range holders {
 		pending += int(o.pending.Load())
@@ -102,14 +122,20 @@ func (g *Gate) grantAlone(holders map[*Owner]progress) {
 		waitsForClients := unmoved > budget.reserve() || (pending > budget.reserve() && !isHuge)
 		switch {
 		case usedBytes < budget.ceiling() && w.cost <= budget.softLimit()-usedBytes:
+			// The request stays below the runtime's soft limit, so waiting would gain nothing.
 			g.reserveFor(w)
 		case waitsForClients || timeWithoutProgress < settleTime:
+			// Going beyond that limit makes the runtime collect all the time. Avoid it while clients or the stores may
+			// still release memory.
 			return
 		case usedBytes < percent(budget.peak(), aloneStartPercent) && w.cost <= percent(budget.peak(), aloneLimitPercent)-usedBytes:
+			// Waiting has not helped. The request gets nearly all memory that the process may have.
 			g.reserveFor(w)
 		case timeWithoutProgress < StallTime || pending > 0 || g.claims.reserved > 0:
+			// Even that is too little now. But an eviction or the end of a claim can still change it.
 			return
 		default:
+			// Nothing is left to wait for. Refuse the request, so that those behind it can run.
 			g.memory.queue.cancel(w)
 			w.finishWait(errNoMemory)
 			g.grantMemory()
@@ -125,7 +151,8 @@ type progress struct {
 	hasMoved bool
 }
 
-// observeHolders returns the progress of the connections that hold much memory which only their client can free.
+// observeHolders returns the progress of the connections that hold much memory which only their client can free. Only a
+// transfer of AllowanceMax bytes counts as progress. Otherwise a client could keep its memory by sending a byte now and then.
 func (g *Gate) observeHolders(previous map[*Owner]progress) map[*Owner]progress {
 	now := time.Now()
 	holders := make(map[*Owner]progress, len(previous))
@@ -143,7 +170,8 @@ func (g *Gate) observeHolders(previous map[*Owner]progress) map[*Owner]progress 
 	return holders
 }
 
-// pickStalled returns the connections to close so that the head of the queue fits, the longest stalled first.
+// pickStalled returns the connections to close so that the head of the queue fits, the longest stalled first. It picks no
+// more than needed, because a stalled client does no harm while nobody needs its memory, and may yet continue.
 func (g *Gate) pickStalled(holders map[*Owner]progress) []*Owner {
 	head := cmp.Or(g.memory.queue.head(), g.claims.queue.head())
 	if head == nil {
