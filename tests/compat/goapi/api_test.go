@@ -14,8 +14,12 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-// userPackages are the packages that the manual offers to programs.
-var userPackages = []string{"client", "client/partition", "node/flotillatest", "raft", "raft/multiraft", "raft/peer", "raft/rsm"}
+// userPackages are the packages that the manual offers to programs. Of shardctrler/shardmap and api/flotilla/v1, the test
+// checks the types that programs can reach from these.
+var userPackages = []string{
+	"client", "client/partition", "node/flotillatest",
+	"raft", "raft/logstore", "raft/multiraft", "raft/peer", "raft/rsm", "raft/statestore", "raft/transport",
+}
 
 func forUsers(t *testing.T, packages []*types.Package) []*types.Package {
 	packages = slices.DeleteFunc(packages, func(p *types.Package) bool {
@@ -97,13 +101,21 @@ func parseExceptions(text string) (exceptions, error) {
 			hasReason = line != ""
 		case !hasReason:
 			return nil, fmt.Errorf("%q has no comment above it that gives the reason", line)
-		case strings.Contains(line, arrow) && !isInternal(strings.Fields(line)[0]):
+		case strings.Contains(line, arrow) && !mayMove(line):
 			return nil, fmt.Errorf("%q moves a type that is not internal: leave an alias behind instead", line)
 		default:
 			e[line] = false
 		}
 	}
 	return e, nil
+}
+
+// mayMove reports whether a line names something that programs can reach only through an alias, a field or a signature:
+// it was internal, or it has become so and was in no package for users.
+func mayMove(line string) bool {
+	from, to, _ := strings.Cut(line, arrow)
+	dir, _, _ := strings.Cut(from, ".")
+	return isInternal(from) || isInternal(to) && !slices.Contains(userPackages, dir)
 }
 
 // accepts reports whether a change is accepted, and marks its exception as used.

@@ -131,7 +131,7 @@ func editedSample(t *testing.T, edits ...edit) fstest.MapFS {
 // TestBadExceptions checks that an exception needs a reason directly above it, and that only internal types may be
 // listed as moved.
 func TestBadExceptions(t *testing.T) {
-	for _, text := range []string{"kv.Open: removed", "# a reason\n\nkv.Open: removed", "# a reason\nkv.Key -> kv.Name"} {
+	for _, text := range []string{"kv.Open: removed", "# a reason\n\nkv.Open: removed", "# a reason\nkv.Key -> kv.Name", "# a reason\nclient.Item -> internal/a.Item"} {
 		if _, err := parseExceptions(text); err == nil {
 			t.Errorf("%q is accepted", text)
 		}

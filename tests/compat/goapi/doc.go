@@ -9,8 +9,11 @@
 // If the test fails for a name that the manual shows, keep the name. Otherwise, or if users gain from the break, list it
 // in exceptions.txt. That file also lists the internal types that have moved.
 //
-// The test does not compile any release. It type-checks the release's declarations without function bodies, against
-// the dependency versions that the current source requires. It sees only the files for the platform on which it runs.
+// A second test type-checks the release's examples, and the Go code of its manual, against the current source.
+//
+// The tests do not compile any release. The first type-checks the release's declarations without function bodies,
+// against the dependency versions that the current source requires. Both see only the files for the platform on which
+// they run.
 //
 // The package is a separate module, because Flotilla requires an older golang.org/x/exp whose apidiff does not support
 // aliases.

@@ -31,11 +31,15 @@ type tree struct {
 	errs          []error
 }
 
+func newTree(files fs.FS, external types.Importer) *tree {
+	return &tree{files: files, external: external, fileSet: token.NewFileSet(), packagesByDir: make(map[string]*types.Package)}
+}
+
 // load type-checks the packages that other modules can import. If it returns an error, the packages are still complete
 // except for what the error names.
 func load(t *testing.T, files fs.FS, external types.Importer) ([]*types.Package, error) {
 	t.Helper()
-	tr := &tree{files: files, external: external, fileSet: token.NewFileSet(), packagesByDir: make(map[string]*types.Package)}
+	tr := newTree(files, external)
 	var public []*types.Package
 	for _, dir := range publicDirs(t, files) {
 		pkg, err := tr.Import(module + dir)
@@ -123,15 +127,16 @@ func publicDirs(t *testing.T, files fs.FS) (dirs []string) {
 	return dirs
 }
 
-// dependencies returns an importer for the standard and third-party packages that the source in root needs. It reads
-// the compiler's export data, which is in the build cache if that source was built with the same flags.
-func dependencies(t *testing.T, root string) types.Importer {
+// dependencies returns an importer for the standard and third-party packages that the source in root needs, and
+// for further ones. It reads the compiler's export data, which is in the build cache if that source was built with the
+// same flags.
+func dependencies(t *testing.T, root string, further ...string) types.Importer {
 	t.Helper()
 	args := []string{"-deps", "-f", "{{if not (and .Module .Module.Main)}}{{.ImportPath}}{{end}}"}
 	for _, dir := range publicDirs(t, os.DirFS(root)) {
 		args = append(args, "./"+dir)
 	}
-	paths := strings.Fields(goList(t, root, args...))
+	paths := strings.Fields(goList(t, root, append(args, further...)...))
 	exports := make(map[string]string)
 	for line := range strings.Lines(goList(t, root, append([]string{"-export", "-f", "{{.ImportPath}} {{.Export}}"}, paths...)...)) {
 		importPath, file, _ := strings.Cut(strings.TrimSpace(line), " ")
