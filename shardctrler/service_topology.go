@@ -165,7 +165,7 @@ func dryRunResponse(ctx context.Context, s *topology.State, observed topology.Ob
 }
 
 func foresightToWire(f planner.Foresight, namer phrase.Names) *flotillav1.Foresight {
-	w := &flotillav1.Foresight{WaitingFor: f.Waits, CopiedBytes: f.Copied, CutShort: new(planner.IsCutShort(f))}
+	w := &flotillav1.Foresight{WaitingFor: f.Waits, CopiedBytes: f.Copied, CutShort: new(f.IsCutShort)}
 	for _, n := range f.Nodes {
 		w.Nodes = append(w.Nodes, &flotillav1.NodeChange{NodeId: uint64(n.Node), Name: n.Name, BytesBefore: n.Before, BytesAfter: n.After, DiskTotal: n.Disk})
 	}

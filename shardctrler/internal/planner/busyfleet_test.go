@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/cost"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -45,9 +44,6 @@ type tally struct {
 const modelMoveRate = 16 * mb
 
 func newBusyFleet(t testing.TB, initCmd topology.Init, bytes int64, nodes []machine) *busyFleet {
-	if initCmd.Level == 0 {
-		initCmd.Level = protocol.Level8
-	}
 	return &busyFleet{
 		fleet: newFleet(t, initCmd, bytes, nodes), now: time.Hour, tick: 10 * time.Second,
 		reads: make([]float64, initCmd.Shards), writes: make([]float64, initCmd.Shards), otherWork: make(map[raft.NodeID]float64),

@@ -13,7 +13,7 @@ import (
 // newPlainWorld returns a world at rest whose nodes are alike, with a fixed number of groups.
 func newPlainWorld(t *testing.T, nodes int, zones string, replicas, groups uint64) *wideWorld {
 	w := newWideWorld(t.Fatalf, 1, worldSpec{
-		init:  topology.Init{Level: protocol.Level8, Shards: 32, Replicas: replicas, Groups: groups},
+		init:  topology.Init{Level: protocol.Serving, Shards: 32, Replicas: replicas, Groups: groups},
 		nodes: machines(nodes, zones, 4, 100*gb), dataBytes: 10 * gb,
 	})
 	w.bringUp()

@@ -29,7 +29,7 @@ type space struct {
 	capacity int64
 	// storedBytes is the size of the node's replicas.
 	storedBytes int64
-	// receivedBytes is the space that unfinished copies take. It is 0 below feature level 6.
+	// receivedBytes is the space that unfinished copies take.
 	receivedBytes int64
 	// spareBytes is the free space below fillMax. It is negative if the disk is fuller than that.
 	spareBytes int64
@@ -124,7 +124,7 @@ func checkRoomForMove(s *topology.State, o topology.Observed, c topology.OrderMo
 	if c.Check(s) != nil || s.Shards[c.Shard].Group == c.To {
 		return nil
 	}
-	l := layoutOf(s, atLevel(o, s))
+	l := layoutOf(s, o)
 	return checkRoomForShard(topology.Reassigned(c), s, &l)
 }
 

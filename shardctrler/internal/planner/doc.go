@@ -26,14 +26,14 @@
 //	plan_undo.go      whether an unfinished change of that number is taken back
 //	plan_separate.go  whether each shard gets its own group
 //	plan_replicas.go  which learners become voters, and which replicas a group has too many
-//	queue.go          which copies of shards and replicas run; below feature level 6, see plan_moves_level5.go
+//	queue.go          which copies of shards and replicas run
 //	plan_zones.go     which replicas move to another zone
 //	plan_orders.go    which replicas move, or stay, because an operator has said so
 //	plan_leaderzone.go which replicas move into the zone for leaders
 //	plan_spread.go    which replicas move to an emptier disk
 //	plan_leaders.go   which nodes lead
 //	plan_load_leaders.go which leaders leave a hot node
-//	plan_load.go      which shards leave a hot node or group, from feature level 7 on; relief_waits.go says when
+//	plan_load.go      which shards leave a hot node or group; relief_waits.go says when
 //	plan_bytes.go     which shards leave a large group
 //
 // All steps avoid nodes that keep failing; see plan_probation.go. For damaged replicas, see plan_damage.go. For
@@ -41,9 +41,9 @@
 // nodes that restart, see plan_restarts.go, and for those without a zone, zoning.go. neighbours.go keeps ranges of
 // hash slots together. No step reacts to the small differences that a later step causes, so planning converges.
 //
-// A release may plan differently from earlier ones, if it proposes only operations that the cluster's feature level
-// knows. An operation also waits for a level if a leader of an earlier release would undo it by moving data. Each check
-// of a level in the planner says what needs that level.
+// The planner runs only at protocol.Serving and above. A release may plan differently from the last one, if it proposes only
+// operations that the cluster's feature level knows. An operation must also wait for a level if a leader of the last release
+// would undo it by moving data.
 //
 // # Where to add things
 //
@@ -52,7 +52,7 @@
 //   - a step in a file plan_*.go, a call in plan.go, and a line in the list above. A step that copies data goes through the
 //     queue;
 //   - its inputs in topology.Observed and in the encoding of scenes (topology/scene.go), behind a feature level. Otherwise
-//     a replay lacks them. observed.go removes the inputs that the cluster's level does not store;
+//     a replay lacks them. Below that level, the planner must ignore them;
 //   - if it waits for time to pass: an obstacle in outlook.go, so that operators see what the cluster waits for;
 //   - if it decides where something is: a fact in explain.go;
 //   - a test on a fleet (fleet_test.go). TestPlansInAnyHistory checks that planning still converges; see world_test.go.

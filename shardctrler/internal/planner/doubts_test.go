@@ -8,6 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topologytest"
@@ -42,7 +43,7 @@ func (w *rolledBackCluster) observe() topology.Observed {
 		if actualNode.State == shardmap.NodeRemoved {
 			o.Nodes = append(o.Nodes, topology.ObservedNode{ID: n.ID, Silent: topology.DownAfter})
 		} else {
-			o.Nodes = append(o.Nodes, topology.ObservedNode{ID: n.ID, Alive: true, Ready: true})
+			o.Nodes = append(o.Nodes, topology.ObservedNode{ID: n.ID, Alive: true, Ready: true, Cores: 1})
 		}
 	}
 	for _, g := range w.actual.Groups {
@@ -167,7 +168,7 @@ func TestAConfigGroupThatWentBack(t *testing.T) {
 		w.checkReplicas()
 		for _, n := range actual.Nodes {
 			if n.State != shardmap.NodeRemoved {
-				w.mustApply(topology.Register{ClusterID: "new", Node: n.ID, Registration: n.Registration})
+				w.mustApply(topology.Register{ClusterID: "new", Node: n.ID, Registration: n.Registration, Highest: protocol.Serving})
 			}
 		}
 		for round := 0; w.turn(); round++ {

@@ -10,7 +10,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -171,10 +170,7 @@ func (x *Explanation) addLoad(s *topology.State, p *planner, shard shardmap.Shar
 	}
 	groupLoad := servedLoad(s, observed)
 	x.addFact("its load is %s; the %s of group %d have %d together (1 is one operation or 4 KiB a second)", loadText(thisShard), phrase.Count(len(s.ShardsOf(observed.ID)), "shard"), observed.ID, groupLoad)
-	// The costs of shards are reported from level 7 on.
-	if s.Has(protocol.Level7) {
-		x.addFact("its requests use %s of a core", fmt.Sprintf("%.1f %%", 100*float64(thisShard.Cost())/topology.Core))
-	}
+	x.addFact("its requests use %s of a core", fmt.Sprintf("%.1f %%", 100*float64(thisShard.Cost())/topology.Core))
 }
 
 // ExplainGroup says why a group's replicas are on their nodes, and who leads it.

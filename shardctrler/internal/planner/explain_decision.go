@@ -8,6 +8,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -68,7 +69,8 @@ func ExplainDecision(s *topology.State, id topology.DecisionID) (*Explanation, e
 	default:
 		x.addFact(replaySameText)
 	}
-	if err == nil {
+	// The parts apply the rules of this release.
+	if err == nil && inputs.State.Has(protocol.Serving) {
 		inputs.State.Configs = configsUntil(s, inputs.State.Configs)
 		x.addParts(inputs, &d)
 	}
@@ -387,18 +389,10 @@ func explainReassigned(state *topology.State, o topology.Observed, moved topolog
 	x.addLoad(state, p, moved.Shard)
 	for _, g := range state.DataGroups() {
 		c := Candidate{ID: uint64(g.ID), Chosen: g.ID == moved.To}
-		observed, _ := p.observedGroup(g.ID)
-		switch load := servedLoad(state, observed); {
-		case p.loads != nil && !g.Leaving:
-			c.compareRoom(p.loads, g.ID, from)
-		case c.Chosen:
-			c.pro("its load was %d; a shard goes to the group with the lowest load, counting the shards that the same plan gave it before", load)
-		case g.ID == from:
-			c.con("its load was %d, far above the average", load)
-		case g.Leaving:
+		if g.Leaving {
 			c.con("it was being removed")
-		default:
-			c.con("its load was %d; counting the shards that the same plan gave it before, it was not below that of group %d", load, moved.To)
+		} else {
+			c.compareRoom(p.loads, g.ID, from)
 		}
 		x.Candidates = append(x.Candidates, c)
 	}

@@ -10,10 +10,7 @@ import (
 
 // addGroupRelief says what the planner does about the load of a data group and of its leader, or why it does nothing.
 func (x *Explanation) addGroupRelief(p *planner, id raft.GroupID) {
-	if p.loads == nil {
-		if id != raft.ConfigGroup {
-			x.addFact("load moves no shard and no leader until `flotilla upgrade finish`")
-		}
+	if id == raft.ConfigGroup {
 		return
 	}
 	if g := p.loads.group(id); g.Leader != 0 {
@@ -24,7 +21,7 @@ func (x *Explanation) addGroupRelief(p *planner, id raft.GroupID) {
 
 // addNodeRelief is like addGroupRelief, for a node.
 func (x *Explanation) addNodeRelief(p *planner, id raft.NodeID) {
-	if p.loads != nil && p.isLive(id) {
+	if p.isLive(id) {
 		measured := p.observedNode(id).Processors().Utilization()
 		x.addFact("node %d uses %s of its processors: %s", phrase.Node(id), percentText(measured), p.reliefText(p.loads.node(id).bottleneck()))
 	}
@@ -79,9 +76,6 @@ func (p *planner) shardReliefText(b bottleneck) string {
 		return fmt.Sprintf("%s, once the load has lasted for %v", r.text(), r.wait())
 	case p.isHeldBack():
 		return r.text() + ", but an operator has paused or cancelled the moves"
-	case waitsForAllMoves(&p.clusterView):
-		return fmt.Sprintf("%s, once no shard has moved for %v; after `flotilla upgrade finish`, moves of other groups do not count",
-			r.text(), topology.LoadSettleTime)
 	}
 	return r.text() + ", and is planned next"
 }

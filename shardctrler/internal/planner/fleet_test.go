@@ -51,7 +51,7 @@ type fleet struct {
 
 // newFleet returns a settled cluster of the given machines. The argument bytes is the size of one copy of its data.
 func newFleet(t testing.TB, initCmd topology.Init, bytes int64, nodes []machine) *fleet {
-	initCmd.ClusterID, initCmd.Level, initCmd.First = "fleet", cmp.Or(initCmd.Level, protocol.Level5), topologytest.RegistrationOf("n1")
+	initCmd.ClusterID, initCmd.Level, initCmd.First = "fleet", cmp.Or(initCmd.Level, protocol.Serving), topologytest.RegistrationOf("n1")
 	initCmd.First.Zone = nodes[0].zone
 	f := &fleet{t: t, dryRun: newDryRun(new(topology.State), topology.Observed{}), distort: func(*topology.Observed) {}}
 	f.shardBytes = make([]int64, initCmd.Shards)
@@ -64,6 +64,13 @@ func newFleet(t testing.TB, initCmd topology.Init, bytes int64, nodes []machine)
 	f.copiedBytes = 0
 	return f
 }
+
+// afterBringUp returns a cluster of four nodes with four groups and 512 shards.
+func afterBringUp(t testing.TB) *topologytest.Cluster {
+	t.Helper()
+	return topologytest.NewServingCluster().BringUp(t, Plan)
+}
+
 func fixedGroups(groups uint64) topology.Init {
 	return topology.Init{Shards: 1024, Replicas: 3, Groups: groups}
 }

@@ -30,7 +30,6 @@ type dryRun struct {
 }
 
 func newDryRun(s *topology.State, o topology.Observed) *dryRun {
-	o = atLevel(o, s)
 	f := &dryRun{state: s, index: s.Revision, observed: topology.Observed{Nodes: slices.Clone(o.Nodes), ZonesArriving: o.ZonesArriving}, shardBytes: sizesOf(s, o).bytes,
 		members: make(map[raft.GroupID][]shardmap.Member), leaders: make(map[raft.GroupID]raft.NodeID)}
 	for _, g := range o.Groups {

@@ -8,6 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topologytest"
@@ -88,7 +89,7 @@ func TestForesee(t *testing.T) {
 
 // A dry run completes for a cluster with the maximum number of shards.
 func TestForeseeManyShards(t *testing.T) {
-	r := topologytest.NewCluster()
+	r := topologytest.NewServingCluster()
 	r.MustApply(t, topologytest.InitCommand(shardmap.ShardsMax, 1, 4))
 	for range 4 {
 		r.MustApply(t, topology.Commit{Operations: Plan(r.State, topologytest.AllUp(r.State))})
@@ -104,8 +105,8 @@ func TestForeseeManyShards(t *testing.T) {
 
 // A node that a dry run adds supports the level of the cluster.
 func TestForeseeANodeAtEachLevel(t *testing.T) {
-	r := topologytest.AfterBringUp(t, Plan)
-	for _, raise := range []topology.Command{nil, topology.RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}}} {
+	r := afterBringUp(t)
+	for _, raise := range []topology.Command{nil, topology.RaiseLevel{Level: protocol.Level9, Nodes: []raft.NodeID{1, 2, 3, 4}}} {
 		if raise != nil {
 			r.MustApply(t, raise)
 		}

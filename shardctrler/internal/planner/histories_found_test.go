@@ -105,7 +105,7 @@ func TestASmallDiskGetsNoReplicaThatItWouldPassOn(t *testing.T) {
 // newAutoWorld returns a cluster at rest whose planner decides how many groups there are.
 func newAutoWorld(t *testing.T, nodes int, shards uint64, dataBytes int64) *wideWorld {
 	w := newWideWorld(t.Fatalf, 0, worldSpec{nodes: machines(nodes, "a", 4, 1000*gb), dataBytes: dataBytes,
-		init: topology.Init{Level: protocol.Level8, Shards: shards, Replicas: 3, Groups: 1, AutoGroups: true}})
+		init: topology.Init{Level: protocol.Serving, Shards: shards, Replicas: 3, Groups: 1, AutoGroups: true}})
 	w.bringUp()
 	w.rest()
 	w.copies.stepsMin = 12

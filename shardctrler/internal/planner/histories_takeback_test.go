@@ -6,7 +6,6 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -17,7 +16,6 @@ func TestTakingBackInAnyWorld(t *testing.T) {
 	for seed := *firstHistoryFlag; seed < *firstHistoryFlag+*historiesFlag; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			w := drawWorld(t.Fatalf, seed)
-			_ = w.order(topology.RaiseLevel{Level: protocol.Level8, Nodes: w.allNodes()})
 			w.finish()
 			if p := newPlanner(w.state, w.observe()); w.state.Policy.AutoGroups && p.demand().outgrowsShards() && len(w.state.ServingGroups()) < len(w.state.Shards) {
 				return // Each shard gets its own group as soon as the disks have room, whichever order follows.

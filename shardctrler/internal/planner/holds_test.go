@@ -4,7 +4,6 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topologytest"
@@ -12,9 +11,7 @@ import (
 
 // regroupingFleet returns a cluster whose planner has just planned the moves into new groups.
 func regroupingFleet(t *testing.T) *fleet {
-	initCmd := topologytest.AutoGroups(64)
-	initCmd.Level = protocol.Level6
-	f := newFleet(t, initCmd, 64*mb, machines(3, "a", 2, 1<<40))
+	f := newFleet(t, topologytest.AutoGroups(64), 64*mb, machines(3, "a", 2, 1<<40))
 	f.join(machines(3, "a", 2, 1<<40)...)
 	for f.state.MovesToPlan() == 0 {
 		if !f.step() {

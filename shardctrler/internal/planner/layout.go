@@ -4,7 +4,6 @@ import (
 	"math"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -108,10 +107,7 @@ func layoutOf(s *topology.State, o topology.Observed) layout {
 	}
 	l.addShards(s)
 	l.addReplicas(s)
-	// A scene stores the progress of copies from level 6 on.
-	if s.Has(protocol.Level6) {
-		l.addReceived(s, o)
-	}
+	l.addReceived(s, o)
 	l.addDisks(s, o)
 	l.addMoves(s)
 	return l

@@ -6,7 +6,6 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topologytest"
@@ -47,7 +46,7 @@ type loadWorld struct {
 func (w *loadWorld) observe() topology.Observed {
 	o := topology.Observed{Quiet: topology.LoadSettleTime}
 	for _, n := range w.State.Nodes {
-		o.Nodes = append(o.Nodes, topology.ObservedNode{ID: n.ID, Alive: true, Ready: true})
+		o.Nodes = append(o.Nodes, topology.ObservedNode{ID: n.ID, Alive: true, Ready: true, Cores: 1})
 	}
 	for _, g := range w.State.Groups {
 		observed := topology.ObservedGroup{ID: g.ID, Epoch: g.Epoch, Term: 1, Leader: g.Members[0].Node, Hold: true,
@@ -87,12 +86,4 @@ func TestLoadsThatMoveNothing(t *testing.T) {
 			}
 		})
 	}
-}
-
-func TestLoadMovesNoShardBelowLevel7(t *testing.T) {
-	f := newEightGroups(t, 3 /* nodes */, 8 /* cores */, mb)
-	f.state.Level = protocol.Level6
-	f.spread(f.reads, f.state.Groups[1].ID, 0.95)
-	f.runAndCount(5*time.Minute, 0 /* moves */, 0 /* transfers */)
-	f.checkExplains(f.state.Groups[1].ID, "load moves no shard and no leader until `flotilla upgrade finish`")
 }

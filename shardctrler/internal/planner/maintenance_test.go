@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topologytest"
@@ -17,9 +16,7 @@ import (
 )
 
 func maintenanceFleet(t testing.TB, nodes int, zones string) *fleet {
-	initCmd := topologytest.AutoGroups(64)
-	initCmd.Level = protocol.Level7
-	f := newFleet(t, initCmd, gb, machines(nodes, zones, 2 /* cores */, 100*gb))
+	f := newFleet(t, topologytest.AutoGroups(64), gb, machines(nodes, zones, 2 /* cores */, 100*gb))
 	f.advance(24 * time.Hour)
 	return f
 }
@@ -58,7 +55,6 @@ func TestMaintenanceMovesLeadersButNoData(t *testing.T) {
 }
 
 func TestMaintenanceRefusals(t *testing.T) {
-	wantErrorWith(t, newFleet(t, topology.Init{Shards: 4, Replicas: 1, Groups: 1, Level: protocol.Level6}, gb, machines(1, "a", 2, 100*gb)).order(maintain(1)), "level 7")
 	wantErrorWith(t, maintenanceFleet(t, 1, "a").order(maintain(1)), "fewer than 3")
 	f := maintenanceFleet(t, 3, "a")
 	for _, length := range []time.Duration{0, -time.Hour, time.Millisecond, 169 * time.Hour, math.MaxInt64} {
@@ -302,7 +298,7 @@ func TestMaintenanceNeedsCurrentReports(t *testing.T) {
 }
 
 func TestMaintenanceChoosesGoodStandInsWithSlots(t *testing.T) {
-	initCmd := topology.Init{Shards: 64, Replicas: 3, Groups: 12, Level: protocol.Level7, Hash: shardmap.Slots}
+	initCmd := topology.Init{Shards: 64, Replicas: 3, Groups: 12, Hash: shardmap.Slots}
 	for _, c := range []struct {
 		then topology.Command
 		want [3]int

@@ -1,13 +1,10 @@
 package planner
 
 import (
-	"fmt"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
@@ -27,44 +24,34 @@ func among(nodes []raft.NodeID) func(topology.Node) bool {
 	return func(n topology.Node) bool { return slices.Contains(nodes, n.ID) }
 }
 
-func forEachPlanner(t *testing.T, test func(t *testing.T, level uint32)) {
-	for _, level := range []uint32{protocol.Level5, protocol.Level7, protocol.Level8} {
-		t.Run(fmt.Sprint("level ", level), func(t *testing.T) { test(t, level) })
+func TestAllNodesAreReplacedInRounds(t *testing.T) {
+	for replicas := 3; replicas <= topology.ReplicasMax; replicas += 2 {
+		nodes := machines(max(5, replicas), "abc", 2 /* cores */, 100*gb)
+		f := newFleet(t, topology.Init{Shards: 16, Replicas: uint64(replicas), Groups: 2}, gb, nodes)
+		f.join(nodes...)
+		var old []raft.NodeID
+		for _, n := range f.state.Nodes[:len(nodes)] {
+			old = append(old, n.ID)
+			f.mustOrder(topology.DrainNode{Node: n.ID})
+		}
+		f.settle()
+		f.checkReplaced(old)
 	}
 }
 
-func TestAllNodesAreReplacedInRounds(t *testing.T) {
-	forEachPlanner(t, func(t *testing.T, level uint32) {
-		for replicas := 3; replicas < topology.MembersMax(&topology.State{Level: level}); replicas += 2 {
-			nodes := machines(max(5, replicas), "abc", 2 /* cores */, 100*gb)
-			f := newFleet(t, topology.Init{Level: level, Shards: 16, Replicas: uint64(replicas), Groups: 2}, gb, nodes)
-			f.join(nodes...)
-			var old []raft.NodeID
-			for _, n := range f.state.Nodes[:len(nodes)] {
-				old = append(old, n.ID)
-				f.mustOrder(topology.DrainNode{Node: n.ID})
-			}
-			f.settle()
-			f.checkReplaced(old)
-		}
-	})
-}
-
 func TestALargeGroupIsRepairedInRounds(t *testing.T) {
-	forEachPlanner(t, func(t *testing.T, level uint32) {
-		for replicas := 7; replicas < topology.MembersMax(&topology.State{Level: level}); replicas += 2 {
-			f := newFleet(t, topology.Init{Level: level, Shards: 16, Replicas: uint64(replicas), Groups: 1}, gb, machines(14, "a", 2 /* cores */, 100*gb))
-			lost := nodesOf(f.state.Groups[1].Members)[replicas/2+1:]
-			f.silence(topology.ReplaceAfterDefault, among(lost))
-			f.settle()
-			f.checkReplaced(lost)
-		}
-	})
+	for replicas := 7; replicas <= topology.ReplicasMax; replicas += 2 {
+		f := newFleet(t, topology.Init{Shards: 16, Replicas: uint64(replicas), Groups: 1}, gb, machines(14, "a", 2 /* cores */, 100*gb))
+		lost := nodesOf(f.state.Groups[1].Members)[replicas/2+1:]
+		f.silence(topology.ReplaceAfterDefault, among(lost))
+		f.settle()
+		f.checkReplaced(lost)
+	}
 }
 
 // The learners that fit give one zone half of the votes. They must not wait for a further one, which does not fit.
 func TestAGrowthDuringADrainDoesNotWaitForALearnerThatCannotFit(t *testing.T) {
-	f := newFleet(t, topology.Init{Level: protocol.Level7, Shards: 16, Replicas: 3, Groups: 1}, gb, machines(3, "abc", 2 /* cores */, 100*gb))
+	f := newFleet(t, topology.Init{Shards: 16, Replicas: 3, Groups: 1}, gb, machines(3, "abc", 2 /* cores */, 100*gb))
 	f.join(machines(7, "de", 2 /* cores */, 100*gb)...)
 	f.join(machines(1, "d", 2 /* cores */, 100*gb)...)
 	f.mustOrder(topology.Set{Name: topology.SettingReplicas, Number: 7})
@@ -74,72 +61,31 @@ func TestAGrowthDuringADrainDoesNotWaitForALearnerThatCannotFit(t *testing.T) {
 	f.checkReplaced(old)
 }
 
-func TestNineReplicasBelowLevel8(t *testing.T) {
-	remedies := map[string]func(*fleet){
-		"fewer replicas": func(f *fleet) { f.mustOrder(topology.Set{Name: topology.SettingReplicas, Number: 7}) },
-		"an upgrade": func(f *fleet) {
-			raise := topology.RaiseLevel{Level: protocol.Level8}
-			for _, n := range f.state.Nodes {
-				raise.Nodes = append(raise.Nodes, n.ID)
-			}
-			f.mustOrder(raise)
-		},
-	}
-	for name, remedy := range remedies {
-		for _, level := range []uint32{protocol.Level5, protocol.Level7} {
-			t.Run(fmt.Sprint(name, " at level ", level), func(t *testing.T) {
-				f := newFleet(t, topology.Init{Level: level, Shards: 16, Replicas: 9, Groups: 1}, gb, machines(9, "a", 2 /* cores */, 100*gb))
-				// Balancing would like to use these nodes.
-				f.join(machines(3, "b", 2 /* cores */, 1000*gb)...)
-				f.settle()
-				drained := []raft.NodeID{7, 8, 9}
-				for _, id := range drained {
-					f.mustOrder(topology.DrainNode{Node: id})
-				}
-				f.settle()
-				if !strings.Contains(fmt.Sprint(f.notes.Warnings), "no replica of group 2 can be replaced") {
-					t.Errorf("the warnings are %q", f.notes.Warnings)
-				}
-				if outlook := LookAhead(f.state, f.observe()); outlook.Has(ObstacleBusy) || !outlook.Has(ObstacleBlocked) {
-					t.Errorf("the obstacles are %v, want only some that last", outlook.Obstacles)
-				}
-				remedy(f)
-				f.settle()
-				f.checkReplaced(drained)
-			})
-		}
+func TestAReplicaOfNineIsMoved(t *testing.T) {
+	f := newFleet(t, topology.Init{Shards: 16, Replicas: 9, Groups: 1}, gb, machines(9, "a", 2 /* cores */, 100*gb))
+	f.join(machines(1, "a", 2 /* cores */, 100*gb)...)
+	f.mustOrder(topology.MoveReplica{Group: 2, From: 9, To: 10})
+	f.settle()
+	if !f.state.Groups[1].HasMember(10) || len(f.notes.Warnings) > 0 {
+		t.Errorf("the members are %s, and the warnings %q", topology.MembersText(f.state.Groups[1].Members), f.notes.Warnings)
 	}
 }
 
-func TestAReplicaOfNineIsMovedFromLevel8On(t *testing.T) {
-	for level, want := range map[uint32]bool{protocol.Level7: false, protocol.Level8: true} {
-		f := newFleet(t, topology.Init{Level: level, Shards: 16, Replicas: 9, Groups: 1}, gb, machines(9, "a", 2 /* cores */, 100*gb))
-		f.join(machines(1, "a", 2 /* cores */, 100*gb)...)
-		f.mustOrder(topology.MoveReplica{Group: 2, From: 9, To: 10})
-		f.settle()
-		if moved := f.state.Groups[1].HasMember(10); moved != want || (len(f.notes.Warnings) == 0) != want {
-			t.Errorf("at level %d, the members are %s, and the warnings %q", level, topology.MembersText(f.state.Groups[1].Members), f.notes.Warnings)
+func TestNineReplicasAreTheMost(t *testing.T) {
+	f := newFleet(t, topology.Init{Shards: 16, Replicas: 3, Groups: 1}, gb, machines(11, "abc", 2 /* cores */, 100*gb))
+	for _, replicas := range []uint64{9, 10, 11} {
+		if err := f.order(topology.Set{Name: topology.SettingReplicas, Number: replicas}); (err == nil) != (replicas == 9) {
+			t.Errorf("setting %d replicas returns %v", replicas, err)
 		}
 	}
-}
-
-func TestNineReplicasAreSetFromLevel8On(t *testing.T) {
-	for level, want := range map[uint32]int{protocol.Level7: 3, protocol.Level8: 9} {
-		f := newFleet(t, topology.Init{Level: level, Shards: 16, Replicas: 3, Groups: 1}, gb, machines(11, "abc", 2 /* cores */, 100*gb))
-		for _, replicas := range []uint64{9, 10, 11} {
-			if err := f.order(topology.Set{Name: topology.SettingReplicas, Number: replicas}); (err == nil) != (int(replicas) == want) {
-				t.Errorf("at level %d, setting %d replicas returns %v", level, replicas, err)
-			}
-		}
-		f.settle()
-		if members := f.state.Groups[1].Members; len(members) != want {
-			t.Errorf("at level %d, the members are %s", level, topology.MembersText(members))
-		}
+	f.settle()
+	if members := f.state.Groups[1].Members; len(members) != 9 {
+		t.Errorf("the members are %s", topology.MembersText(members))
 	}
 }
 
 func TestTheNextRoundWaitsForWhatALearnerWaitsFor(t *testing.T) {
-	f := newFleet(t, topology.Init{Level: protocol.Level8, Shards: 16, Replicas: 9, Groups: 1}, gb, machines(9, "a", 2 /* cores */, 100*gb))
+	f := newFleet(t, topology.Init{Shards: 16, Replicas: 9, Groups: 1}, gb, machines(9, "a", 2 /* cores */, 100*gb))
 	f.join(machines(2, "a", 2 /* cores */, 100*gb)...)
 	f.mustOrder(topology.DrainNodes{Nodes: []raft.NodeID{8, 9}})
 	f.step()

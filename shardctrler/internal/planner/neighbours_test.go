@@ -4,7 +4,6 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topologytest"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -14,7 +13,7 @@ func TestGroupsGetNeighbouringShardsWithSlots(t *testing.T) {
 	// countRuns returns the runs of shards with the same group: in a new cluster, and after it has grown.
 	countRuns := func(hash shardmap.Hash) (atFirst, grown int) {
 		initCmd := topologytest.AutoGroups(shards)
-		initCmd.Level, initCmd.Hash = protocol.Level6, hash
+		initCmd.Hash = hash
 		f := newFleet(t, initCmd, 10*gb, machines(3, "abc", 8, 1000*gb))
 		runs := func() int { return len(slices.Compact(slices.Clone(f.state.Config().Owners))) }
 		atFirst = runs()

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
@@ -39,32 +38,4 @@ func splitMembers(members []topology.ObservedMember) (voters, learners []topolog
 	}
 	slices.SortFunc(learners, func(a, b topology.ObservedMember) int { return cmp.Compare(a.Replica, b.Replica) })
 	return voters, learners
-}
-
-// atLevel returns the observation without the fields that a scene cannot store at the cluster's feature level. The
-// planner must not use those fields, or a replay would decide differently.
-func atLevel(o topology.Observed, s *topology.State) topology.Observed {
-	if s.Has(protocol.Level5) {
-		return o
-	}
-	o.Groups = slices.Clone(o.Groups)
-	for i, g := range o.Groups {
-		o.Groups[i] = withoutDamage(g)
-	}
-	o.ZonesArriving = false
-	o.Nodes = slices.Clone(o.Nodes)
-	for i := range o.Nodes {
-		o.Nodes[i].Millicores = 0
-	}
-	if s.Has(protocol.Level4) {
-		return o
-	}
-	o.Steady = 0
-	for i := range o.Nodes {
-		o.Nodes[i].Cores, o.Nodes[i].Disk = 0, topology.Disk{}
-	}
-	for i := range o.Groups {
-		o.Groups[i].Cooling, o.Groups[i].Size = false, topology.GroupSize{}
-	}
-	return o
 }

@@ -13,7 +13,7 @@ func checkRoomForReplica(c topology.MoveReplica, s *topology.State, o topology.O
 	if c.Check(s) != nil || g.HasMember(c.To) || g.ID == raft.ConfigGroup {
 		return nil
 	}
-	l := layoutOf(s, atLevel(o, s))
+	l := layoutOf(s, o)
 	if bytes, room := l.bytesOf(g.ID), max(0, l.nodeUse(c.To).roomNow()); bytes > room {
 		return topology.Stalef("there is no room for a replica of group %d: it has %s, and node %d has room for %s",
 			g.ID, bytesize.Text(bytes), phrase.Node(c.To), bytesize.Text(room))
@@ -26,7 +26,7 @@ func checkRoomForShards(c topology.MoveShards, s *topology.State, o topology.Obs
 	if c.Check(s) != nil {
 		return nil
 	}
-	before, moving := layoutOf(s, atLevel(o, s)), s.MovingShards()
+	before, moving := layoutOf(s, o), s.MovingShards()
 	growth := make(map[raft.NodeID]int64)
 	for _, r := range c.Shards {
 		from, owner := s.Shards[r.Shard].Group, s.Owners()[r.Shard]

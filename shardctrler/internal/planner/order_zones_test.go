@@ -55,7 +55,7 @@ func TestTheZoneRuleOfOrdersIsThePlanners(t *testing.T) {
 func drawZonedState(random *rand.Rand) *topology.State {
 	zone := func() string { return []string{"", "a", "b", "c", "d"}[random.IntN(5)] }
 	timeNear := func(limits ...int64) int64 { return limits[random.IntN(len(limits))] + random.Int64N(3) - 1 }
-	s := &topology.State{Level: protocol.Level7, Policy: topology.Policy{Replicas: 1 + random.Uint64N(5), LeaderZone: zone(), ReplaceAfter: random.Uint64N(2) * 70_000}}
+	s := &topology.State{Level: protocol.Serving, Policy: topology.Policy{Replicas: 1 + random.Uint64N(5), LeaderZone: zone(), ReplaceAfter: random.Uint64N(2) * 70_000}}
 	g, replaceAfter := topology.Group{ID: raft.ConfigGroup + 1, Born: true}, topology.ReplaceAfter(s.Policy).Milliseconds()
 	last := raft.NodeID(2 + random.IntN(10))
 	for id := raft.NodeID(1); id <= last; id++ {

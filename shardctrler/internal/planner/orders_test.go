@@ -1,21 +1,19 @@
 package planner
 
 import (
-	"errors"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// newOrdersFleet returns a fleet of level 6 with 64 shards in 8 groups.
+// newOrdersFleet returns a fleet with 64 shards in 8 groups.
 func newOrdersFleet(t *testing.T, nodes int, zones string) *fleet {
-	return newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 8, Level: protocol.Level6}, 64*gb, machines(nodes, zones, 4, 200*gb))
+	return newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 8}, 64*gb, machines(nodes, zones, 4, 200*gb))
 }
 
 func moveRange(first, last shardmap.ShardID, to raft.GroupID) (c topology.MoveShards) {
@@ -81,17 +79,6 @@ func (f *fleet) learnerCount() (n int) {
 	return n
 }
 
-func TestGoalsNeedLevel6(t *testing.T) {
-	f := newFleet(t, fixedGroups(4), gb, machines(4, "a", 4, 100*gb))
-	for _, c := range []topology.Command{moveRange(0, 3, 2), topology.DrainNodes{Nodes: []raft.NodeID{4}},
-		topology.MoveReplica{Group: 2, From: 1, To: 4}, topology.UnpinReplicas{Group: 2}} {
-		if err := f.order(c); !errors.Is(err, topology.ErrGoalsNeedLevel6) {
-			t.Errorf("%+v: got %v, want a refusal for the level", c, err)
-		}
-	}
-	f.mustRefuse(topology.OrderMove{Shard: 0, To: f.state.Shards[0].Group}, "already in group")
-}
-
 func TestMoveShardsIsOneOrder(t *testing.T) {
 	f := newOrdersFleet(t, 6, "abc")
 	f.mustRefuse(moveRange(60, 64, 5), "there is no shard 64")
@@ -123,7 +110,7 @@ func TestMoveShardsIsOneOrder(t *testing.T) {
 
 // Each shard fits, but all together do not.
 func TestMoveShardsChecksTheRoomOfAll(t *testing.T) {
-	f := newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 8, Level: protocol.Level6}, 64*gb, machines(6, "abc", 4, 60*gb))
+	f := newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 8}, 64*gb, machines(6, "abc", 4, 60*gb))
 	f.mustRefuse(moveRange(0, 63, 5), "no room for these shards")
 	f.mustOrder(moveRange(0, 7, 5))
 }
@@ -166,7 +153,7 @@ func TestDrainNodesIsOneOrder(t *testing.T) {
 	}
 	f.mustOrderTwice(topology.DrainNodes{Nodes: []raft.NodeID{4, 5, 6}, Back: true})
 
-	tight := newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 8, Level: protocol.Level6}, 64*gb, machines(6, "a", 4, 50*gb))
+	tight := newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 8}, 64*gb, machines(6, "a", 4, 50*gb))
 	tight.mustRefuse(topology.DrainNodes{Nodes: []raft.NodeID{4, 5, 6}}, "no room for the replicas of these nodes")
 }
 
@@ -226,7 +213,7 @@ func TestTheEndOfOneDrainKeepsTheCopiesOfAnother(t *testing.T) {
 }
 
 func TestTheEndOfADrainKeepsItsGroups(t *testing.T) {
-	f := newFleet(t, topology.Init{Shards: 256, Replicas: 3, Groups: 4, AutoGroups: true, Level: protocol.Level6}, 64*gb, machines(6, "a", 4, 200*gb))
+	f := newFleet(t, topology.Init{Shards: 256, Replicas: 3, Groups: 4, AutoGroups: true}, 64*gb, machines(6, "a", 4, 200*gb))
 	before := f.state
 	f.mustOrder(topology.DrainNode{Node: 6})
 	for range 2 {
@@ -421,7 +408,7 @@ func (f *fleet) nodeInUnusedZone(id raft.GroupID) raft.NodeID {
 
 func TestTheLeaderZoneYieldsToFullDisks(t *testing.T) {
 	nodes := append(machines(6, "abc", 4, 400*gb), machine{"d", 4, 100 * gb})
-	f := newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 8, Level: protocol.Level6}, 64*gb, nodes)
+	f := newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 8}, 64*gb, nodes)
 	f.mustOrder(topology.Set{Name: topology.SettingLeaderZone, Text: "d"})
 	f.settle()
 	if groups := f.groupsOutside("d"); len(groups) > 0 {
@@ -436,7 +423,7 @@ func TestTheLeaderZoneYieldsToFullDisks(t *testing.T) {
 
 func TestAClusterGrowsWhileItsLeaderZoneIsFull(t *testing.T) {
 	nodes := append(machines(3, "abc", 4, 400*gb), machine{"d", 4, 10 * gb})
-	f := newFleet(t, topology.Init{Shards: 256, Replicas: 3, Groups: 4, AutoGroups: true, Level: protocol.Level6}, 128*gb, nodes)
+	f := newFleet(t, topology.Init{Shards: 256, Replicas: 3, Groups: 4, AutoGroups: true}, 128*gb, nodes)
 	f.mustOrder(topology.Set{Name: topology.SettingLeaderZone, Text: "d"})
 	f.join(machines(6, "abc", 4, 400*gb)...)
 	f.mustWarn("too full")
@@ -444,15 +431,6 @@ func TestAClusterGrowsWhileItsLeaderZoneIsFull(t *testing.T) {
 		if n := len(f.state.ShardsOf(g.ID)); n < 256/len(f.state.DataGroups())/2 {
 			t.Errorf("group %d of %d has only %d shards", g.ID, len(f.state.DataGroups()), n)
 		}
-	}
-}
-
-func TestTheLeaderZoneMovesNothingBelowLevel6(t *testing.T) {
-	f := newFleet(t, fixedGroups(8), 64*gb, machines(8, "abcd", 4, 200*gb))
-	f.mustOrder(topology.Set{Name: topology.SettingLeaderZone, Text: "d"})
-	f.mustWarn("upgrade finish")
-	if f.copiedBytes > 0 {
-		t.Errorf("%d bytes were copied", f.copiedBytes)
 	}
 }
 
@@ -466,7 +444,6 @@ func TestAnUndoneReplicaOrderLeavesTheEarlierPin(t *testing.T) {
 		"not undone": nil,
 	} {
 		f := newOrdersFleet(t, 6, "a")
-		f.state.Level = protocol.Level7
 		first := f.replicaOrder(2, true)
 		f.mustOrder(first)
 		f.settle()

@@ -7,38 +7,35 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
 // newUnevenFleet returns five nodes in the zones a, a, b, b and c, all of which vote in the config group.
-func newUnevenFleet(t *testing.T, level uint32) *fleet {
-	return newFleet(t, topology.Init{Level: level, Shards: 16, Replicas: 3, Groups: 4}, gb, machines(5, "aabbc", 2 /* cores */, 100*gb))
+func newUnevenFleet(t *testing.T) *fleet {
+	return newFleet(t, topology.Init{Shards: 16, Replicas: 3, Groups: 4}, gb, machines(5, "aabbc", 2 /* cores */, 100*gb))
 }
 
 func TestALostZoneIsRepairedLate(t *testing.T) {
-	forEachPlanner(t, func(t *testing.T, level uint32) {
-		f := newUnevenFleet(t, level)
-		f.silence(time.Hour-time.Second, inZone("b"))
-		if copies := f.settleAndCountCopies(); copies > 0 {
-			t.Errorf("the data is copied %.1f times within the hour", copies)
+	f := newUnevenFleet(t)
+	f.silence(time.Hour-time.Second, inZone("b"))
+	if copies := f.settleAndCountCopies(); copies > 0 {
+		t.Errorf("the data is copied %.1f times within the hour", copies)
+	}
+	f.silence(time.Hour, inZone("b"))
+	f.settle()
+	for _, g := range f.state.DataGroups() {
+		if got := nodesOf(g.Members); !slices.Equal(got, []raft.NodeID{1, 2, 5}) {
+			t.Errorf("group %d is on the nodes %v", g.ID, got)
 		}
-		f.silence(time.Hour, inZone("b"))
-		f.settle()
-		for _, g := range f.state.DataGroups() {
-			if got := nodesOf(g.Members); !slices.Equal(got, []raft.NodeID{1, 2, 5}) {
-				t.Errorf("group %d is on the nodes %v", g.ID, got)
-			}
-		}
-		f.silence(0, inZone("b"))
-		f.settle()
-		f.checkZones("after the zone has returned")
-	})
+	}
+	f.silence(0, inZone("b"))
+	f.settle()
+	f.checkZones("after the zone has returned")
 }
 
 func TestAZoneThatReturnsDuringTheCopiesKeepsItsReplicas(t *testing.T) {
-	f := newUnevenFleet(t, protocol.Level7)
+	f := newUnevenFleet(t)
 	f.silence(time.Minute, inZone("b"))
 	f.settle()
 	f.silence(time.Hour, inZone("b"))
@@ -58,7 +55,7 @@ func TestAZoneThatReturnsDuringTheCopiesKeepsItsReplicas(t *testing.T) {
 }
 
 func TestOperatorsAreToldWhenALateRepairBegins(t *testing.T) {
-	f := newUnevenFleet(t, protocol.Level7)
+	f := newUnevenFleet(t)
 	f.silence(10*time.Minute, inZone("b"))
 	f.settle()
 	absence := f.state.Absences()[0]
@@ -77,7 +74,7 @@ func TestOperatorsAreToldWhenALateRepairBegins(t *testing.T) {
 }
 
 func TestForecastOfALargeOutage(t *testing.T) {
-	f := newUnevenFleet(t, protocol.Level7)
+	f := newUnevenFleet(t)
 	for _, test := range []struct {
 		lose       []raft.NodeID
 		firstWait  string
@@ -97,7 +94,7 @@ func TestForecastOfALargeOutage(t *testing.T) {
 
 // When its maintenance ends, a node that is still down may turn a single failure into a large outage.
 func TestTheEndOfAMaintenanceMayDelayARepair(t *testing.T) {
-	f := newUnevenFleet(t, protocol.Level7)
+	f := newUnevenFleet(t)
 	f.mustOrder(topology.MaintainNode{Node: 3, For: 10 * time.Minute})
 	f.silence(time.Minute, inZone("b"))
 	f.settle()

@@ -7,7 +7,6 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -38,8 +37,7 @@ type Obstacle struct {
 
 // Outlook lists what is left to do, and what blocks it.
 type Outlook struct {
-	// Copies is the result of Queue. Below feature level 6 it has the moves, the shards that are due to move and the
-	// learners, without their urgency and without the true reason for a wait.
+	// Copies is the result of Queue.
 	Copies    []Copy
 	Obstacles []Obstacle
 }
@@ -87,10 +85,6 @@ func (b Setbacks) LookAhead(s *topology.State, o topology.Observed) Outlook {
 	}
 	l := lookout{view: &newPlanner(s, o).clusterView}
 	l.Copies = Queue(s, o)
-	// Without the operation BeginMoves, there is no queue.
-	if !s.Has(protocol.Level6) {
-		l.Copies = l.copiesBelowLevel6()
-	}
 	for i, c := range l.Copies {
 		l.Copies[i].Wait = b.waitOf(c)
 	}
@@ -177,33 +171,6 @@ func (l *lookout) checkGroups() {
 	}
 }
 
-// copiesBelowLevel6 lists the copies of a cluster that has no queue.
-func (l *lookout) copiesBelowLevel6() (copies []Copy) {
-	s := l.view.state
-	for _, g := range s.DataGroups() {
-		for _, m := range g.Members {
-			if m.Learner {
-				copies = append(copies, Copy{Kind: ReplicaCopy, Group: g.ID, Replica: m.Replica, Node: m.Node, Bytes: l.view.bytesOf(g.ID)})
-			}
-		}
-	}
-	moving := s.MovingShards()
-	for i, owner := range s.Owners() {
-		c := Copy{Kind: ShardCopy, Shard: shardmap.ShardID(i), From: s.Shards[i].Group, Group: owner, Bytes: l.view.sizes.bytes[i]}
-		m, hasMove := moving[c.Shard]
-		if hasMove {
-			c.Move, c.From, c.Group = m.ID, m.From, m.To
-		}
-		if !m.Begun {
-			c.Wait = WaitsForClusterLimit
-		}
-		if hasMove || c.From != owner {
-			copies = append(copies, c)
-		}
-	}
-	return copies
-}
-
 // checkCopies adds an obstacle for the copies that are on their way, and one for each other reason why copies wait.
 func (l *lookout) checkCopies() {
 	var firstForReason []Copy
@@ -275,7 +242,7 @@ func (l *lookout) checkLaterPlans() {
 // checkBusyNodes finds the shards that would move for their size if the busy nodes had room. The planner must have no other
 // reason to wait.
 func (l *lookout) checkBusyNodes(p *planner) {
-	if p.loads == nil || !l.IsBalanced() {
+	if !l.IsBalanced() {
 		return
 	}
 	var busy []raft.NodeID
@@ -403,8 +370,7 @@ func (f *future) endRest() (Obstacle, bool) {
 // endPayback lets the present loads last long enough for any move.
 func (f *future) endPayback() (Obstacle, bool) {
 	topology.TrackLoads(&f.state, &f.observed, f.observed, paybackMax)
-	// Below level 7, TrackLoads lacks its reports, and load moves nothing.
-	return Obstacle{ObstacleBusy, "load-wait", "the planner waits until a high load has lasted long enough to pay for a move"}, f.state.Has(protocol.Level7)
+	return Obstacle{ObstacleBusy, "load-wait", "the planner waits until a high load has lasted long enough to pay for a move"}, true
 }
 
 func (f *future) endZoneWait() (Obstacle, bool) {

@@ -197,15 +197,6 @@ func TestAForecastLooksPastAPause(t *testing.T) {
 	}
 }
 
-func TestOutlookBelowLevel6(t *testing.T) {
-	f := newFleet(t, fixedGroups(4), gb, machines(3, "abc", 4, 200*gb))
-	f.checkBalanced()
-	for _, shard := range f.state.ShardsOf(2)[:topology.MovesPerGroup+1] {
-		f.mustOrder(topology.OrderMove{Shard: shard, To: 3})
-	}
-	f.checkObstacle(ObstacleBusy, "copies", "2 running, 1 waiting")
-}
-
 func TestOutlookOfWorkUnderWay(t *testing.T) {
 	f := newBalancedFleet(t)
 	f.mustOrder(topology.OrderMove{Shard: 0, To: f.state.Shards[1].Group})

@@ -5,7 +5,6 @@ import (
 	"math"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
@@ -46,8 +45,7 @@ func (p *planner) isAtRest() bool {
 // balanceBytes moves shards from groups that are too large to groups that are too small.
 func (p *planner) balanceBytes() {
 	s := p.state
-	// The operation Rebalance needs level 4.
-	if !s.Has(protocol.Level4) || !p.isAtRest() || p.regrouping || s.MembershipsChanging() || len(p.restarting) > 0 {
+	if !p.isAtRest() || p.regrouping || s.MembershipsChanging() || len(p.restarting) > 0 {
 		return
 	}
 	groups := s.ServingGroups()
@@ -64,9 +62,7 @@ func (p *planner) balanceBytes() {
 	for i, share := range sharesFor(nodes, len(groups)) {
 		d.serving[i].target = share * d.totalWeight / float64(len(groups))
 	}
-	if p.loads != nil {
-		p.limitWork(d)
-	}
+	p.limitWork(d)
 	p.keepLastShards(d)
 	moved := d.balance(len(s.Shards))
 	for i, group := range d.serving {

@@ -17,7 +17,7 @@ import (
 // Nothing is replaced while more than a third of the nodes are down, because the cause is probably a common one,
 // such as the network.
 func TestNothingIsReplacedInALargeFailure(t *testing.T) {
-	r := topologytest.NewCluster()
+	r := topologytest.NewServingCluster()
 	r.Apply(topologytest.InitCommand(64 /* shards */, 3 /* replicas */, 4 /* groups */))
 	for i := range 8 {
 		r.Apply(topology.Register{Registration: topologytest.RegistrationOf(fmt.Sprint("n", i))})
@@ -59,7 +59,7 @@ func TestNothingIsReplacedInALargeFailure(t *testing.T) {
 // Whichever group finishes first, no replica goes to a node that another replica has just left.
 func TestAddingANodeCopiesNothingTwice(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := &planWorld{T: t, Cluster: *topologytest.NewCluster(), dead: make(map[raft.NodeID]bool), leaders: make(map[raft.GroupID]raft.NodeID),
+		w := &planWorld{T: t, Cluster: *topologytest.NewServingCluster(), dead: make(map[raft.NodeID]bool), leaders: make(map[raft.GroupID]raft.NodeID),
 			members: make(map[raft.GroupID][]shardmap.Member), lastReplicaIDs: make(map[raft.GroupID]raft.ReplicaID)}
 		w.Apply(topologytest.InitCommand(32, 3, rapid.Uint64Range(1, 8).Draw(t, "groups")))
 		w.Apply(topology.Register{Registration: topologytest.RegistrationOf("b")})
@@ -94,11 +94,10 @@ func TestAddingANodeCopiesNothingTwice(t *testing.T) {
 }
 
 func TestTopologyRefusals(t *testing.T) {
-	r := topologytest.AfterBringUp(t, Plan)
+	r := afterBringUp(t)
 	r.WantRefusal(t, topology.RemoveGroup{Group: 1}, "config group")
 	r.WantRefusal(t, topology.RemoveGroup{Group: 9}, "the groups are 2-5")
 	r.WantRefusal(t, topology.DrainNode{Node: 9}, "no node 9")
-	r.WantRefusal(t, topology.DrainNode{Node: 1, Back: true}, "not being drained")
 	r.WantRefusal(t, topology.RemoveNode{Node: 1}, "drain it first")
 	r.WantRefusal(t, topology.RemoveNode{Node: 9}, "no node 9")
 	r.WantRefusal(t, topology.AddGroups{}, "1 to 256")
@@ -148,7 +147,7 @@ func TestTopologyRefusals(t *testing.T) {
 
 // A removal can be repeated, because the node that handles it may be the removed one, and stop before it responds.
 func TestARemovalIsRepeated(t *testing.T) {
-	r := topologytest.AfterBringUp(t, Plan)
+	r := afterBringUp(t)
 	r.Apply(topology.Register{Registration: topology.Registration{RandomID: "more", Name: "more", Addr: "more:0"}})
 	id := r.State.Nodes[len(r.State.Nodes)-1].ID
 	r.MustApply(t, topology.RemoveNode{Node: id})
@@ -161,7 +160,7 @@ func TestARemovalIsRepeated(t *testing.T) {
 
 // A group whose report is briefly missing does not change the preferred leaders.
 func TestAMissingReportChangesNoPreference(t *testing.T) {
-	r := topologytest.AfterBringUp(t, Plan)
+	r := afterBringUp(t)
 	o := topologytest.AllUp(r.State)
 	if planned := Plan(r.State, o); len(planned) > 0 {
 		t.Fatalf("with all reports, the plan is %+v, want no operation", planned)
@@ -177,7 +176,7 @@ func TestAMissingReportChangesNoPreference(t *testing.T) {
 
 // A group whose nodes died before it had a leader can be removed.
 func TestAGroupThatNeverStartedIsRemoved(t *testing.T) {
-	r := topologytest.AfterBringUp(t, Plan)
+	r := afterBringUp(t)
 	added := r.MustApply(t, topology.AddGroups{Groups: []topology.NewGroup{{Nodes: []raft.NodeID{1, 2, 3}, Preferred: 1}}}).(topology.Added)
 	r.MustApply(t, topology.Commit{Operations: []topology.Operation{{Body: topology.Birth{Group: added.Groups[0], Generation: 1}}}})
 	r.MustApply(t, topology.RemoveGroup{Group: added.Groups[0]})
@@ -191,7 +190,7 @@ func TestAGroupThatNeverStartedIsRemoved(t *testing.T) {
 
 // A leaving replica does not count in its zone, so its replacement goes to the same zone.
 func TestReplicasStayInTheirZones(t *testing.T) {
-	r := topologytest.NewCluster()
+	r := topologytest.NewServingCluster()
 	initCmd := topologytest.InitCommand(16 /* shards */, 3 /* replicas */, 1 /* groups */)
 	initCmd.First.Zone = "z1"
 	r.Apply(initCmd)

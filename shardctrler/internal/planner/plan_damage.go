@@ -16,19 +16,6 @@ func isDamaged(m topology.ObservedMember) bool { return m.Damaged }
 
 func hasDamage(g topology.ObservedGroup) bool { return slices.ContainsFunc(g.Members, isDamaged) }
 
-// withoutDamage returns the group as if all its members were intact. It copies the members, so g is not modified.
-func withoutDamage(g topology.ObservedGroup) topology.ObservedGroup {
-	if !hasDamage(g) {
-		return g
-	}
-	g.Members = slices.Clone(g.Members)
-	for i := range g.Members {
-		g.Members[i].Damaged = false
-		g.Members[i].Unrepaired = 0
-	}
-	return g
-}
-
 // isIntact reports whether a member is known to have all data. It is not enough that no damage is reported, because
 // a new leader knows nothing about a member that has not responded to it.
 func (view *clusterView) isIntact(m topology.ObservedMember) bool {

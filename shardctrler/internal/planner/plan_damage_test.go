@@ -126,18 +126,3 @@ func TestNoMoveWithoutAWholeReplica(t *testing.T) {
 		}
 	}
 }
-
-// A node can mark a replica as damaged as soon as the node is prepared for level 5. But the stored inputs of a decision
-// at level 4 cannot record damage, so the planner must ignore it.
-func TestThePlannerSeesNoDamageBelowLevel5(t *testing.T) {
-	f := probationFleet(t, 3 /* nodes */)
-	f.damage(2, time.Hour, f.members(2)[0])
-	observed, old := f.plannerInput(), *f.state
-	old.Level = 4
-	if g, _ := newPlanner(&old, observed).observedGroup(2); hasDamage(g) || g.Members[0].Unrepaired != 0 {
-		t.Errorf("at level 4 the planner sees %+v, want no damage", g.Members)
-	}
-	if g, _ := newPlanner(f.state, observed).observedGroup(2); !hasDamage(g) {
-		t.Errorf("at level 5 the planner sees %+v, want the damage", g.Members)
-	}
-}

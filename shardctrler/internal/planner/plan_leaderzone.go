@@ -4,13 +4,12 @@ import (
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// From feature level 6 on, each group keeps a replica in the zone of the setting leader-zone, because only a replica
+// Each group keeps a replica in the zone of the setting leader-zone, because only a replica
 // there can lead there. New replicas get there through zoning.crowding. This file moves the replicas of existing groups.
 
 // leaderZoneBonus makes the leader-zone the least crowded place for a group that has no other replica there. It is less
@@ -47,8 +46,7 @@ func (p *planner) fillLeaderZone() {
 	}
 	step.nodes = slices.DeleteFunc(slices.Clone(p.liveCandidates), func(n CandidateNode) bool { return n.Zone != step.zone || !p.isTrusted(n.ID) })
 	step.warn()
-	// These copies run through the queue, which needs the operation HoldCopies to put repairs first.
-	if !p.state.Has(protocol.Level6) || !p.mayBalance() || p.repairing || p.regrouping {
+	if !p.mayBalance() || p.repairing || p.regrouping {
 		return
 	}
 	for _, stable := range p.stableGroups {
@@ -91,9 +89,6 @@ func (z leaderZoneStep) obstacle(g topology.Group) string {
 		return slices.ContainsFunc(targets, func(n CandidateNode) bool { return allowsBalancing(placement, m.Node, n.ID) })
 	}
 	switch {
-	case !s.Has(protocol.Level6):
-		// See fillLeaderZone.
-		return "replicas move there after `flotilla upgrade finish`"
 	case len(z.nodes) == 0:
 		return "no node of that zone is up and takes replicas"
 	case s.Policy.Paused:

@@ -16,15 +16,15 @@ import (
 // reasonsMax limits how many nodes and groups a reason explains.
 const reasonsMax = 4
 
-// balanceLoad moves shards because of their load. Below feature level 7 it moves none.
+// balanceLoad moves shards because of their load.
 func (p *planner) balanceLoad() {
 	switch config := p.state.Config(); {
-	case len(config.Owners) == 0 || !p.mayBalanceData() || waitsForAllMoves(&p.clusterView):
+	case len(config.Owners) == 0 || !p.mayBalanceData():
 	case len(p.newPreferred) > 0:
 		// The new leaders may be relief enough.
 	case !config.Noted && p.showsEffect(config.Expected.Group):
 		p.noteEffect(config)
-	case p.loads != nil:
+	default:
 		p.relieveByShards()
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// This file decides how load moves leaders, from feature level 7 on. That copies nothing, so it comes before any move of a
+// This file decides how load moves leaders. That copies nothing, so it comes before any move of a
 // shard, and does not wait for running copies.
 
 const (
@@ -27,7 +27,7 @@ type handOver struct {
 
 // relieveByLeaders moves leaders away from the hot nodes.
 func (p *planner) relieveByLeaders() {
-	if p.loads == nil || !p.mayBalance() || len(p.newPreferred) > 0 {
+	if !p.mayBalance() || len(p.newPreferred) > 0 {
 		return
 	}
 	for _, n := range p.hotNodes() {
@@ -165,10 +165,8 @@ func (m *loadModel) takeBack(changes ...handOver) {
 
 // heedLoads keeps a balancer from overloading a node, and from undoing a relief. The groups must be those of the balancer.
 func (p *planner) heedLoads(lb *leaderBalancer, groups []topology.Group) {
-	if p.loads != nil {
-		lb.mayPass = func(i int, to raft.NodeID) bool { return p.loads.mayLead(p.loads.group(groups[i].ID), to) }
-		lb.onPass = func(i int, to raft.NodeID) { p.loads.moveLeader(p.loads.group(groups[i].ID), to) }
-	}
+	lb.mayPass = func(i int, to raft.NodeID) bool { return p.loads.mayLead(p.loads.group(groups[i].ID), to) }
+	lb.onPass = func(i int, to raft.NodeID) { p.loads.moveLeader(p.loads.group(groups[i].ID), to) }
 }
 
 // mayLead reports whether a node has room for the leadership of a group, with all its hidden time. Between two nodes that

@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topologytest"
@@ -61,17 +60,14 @@ func (f *busyFleet) checkExplains(id raft.GroupID, want string) {
 // The load is that of 500 small reads a second, and 40 of a large key whose name changes.
 func TestALightLoadMovesNothing(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
-		for _, level := range []uint32{protocol.Level6, protocol.Level7} {
-			f := newEightGroups(t, nodes, 2 /* cores */, mb)
-			f.state.Level = level
-			for hot := range 6 {
-				f.reads = slices.Repeat([]float64{0.001}, len(f.reads))
-				f.reads[hot] += 0.013
-				f.run(80 * time.Second)
-			}
-			if f.moves+f.transfers > 0 {
-				t.Errorf("%d nodes at level %d: %+v", nodes, level, f.tally)
-			}
+		f := newEightGroups(t, nodes, 2 /* cores */, mb)
+		for hot := range 6 {
+			f.reads = slices.Repeat([]float64{0.001}, len(f.reads))
+			f.reads[hot] += 0.013
+			f.run(80 * time.Second)
+		}
+		if f.moves+f.transfers > 0 {
+			t.Errorf("%d nodes: %+v", nodes, f.tally)
 		}
 	}
 }

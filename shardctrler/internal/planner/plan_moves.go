@@ -5,7 +5,6 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -13,17 +12,10 @@ import (
 
 // planCopies plans which shards and replicas are copied.
 func (p *planner) planCopies() {
-	// The queue needs the operations BeginMoves, YieldMoves and HoldCopies.
-	if p.state.Has(protocol.Level6) {
-		p.queue = newCopyQueue(p)
-		p.queue.moves.collect()
-	} else {
-		p.planMovesByShard()
-	}
+	p.queue = newCopyQueue(p)
+	p.queue.moves.collect()
 	p.planReplicas()
-	if p.queue != nil {
-		p.queue.schedule()
-	}
+	p.queue.schedule()
 	p.balanceReplicas()
 }
 

@@ -69,7 +69,7 @@ func (r replicaSet) blockerOf(view *clusterView, pin topology.ReplicaPin) blocke
 		return blocker{wait: WaitsForDisk, node: pin.Node}
 	}
 	// The order's learner replaces all others.
-	return limitOfMembers(view.state, r.group, len(r.voters), 0)
+	return limitOfMembers(view.state, r.group.ID, len(r.voters))
 }
 
 // blockedConfigOrder returns the ordered move of a replica of the config group if it waits for its target, and otherwise

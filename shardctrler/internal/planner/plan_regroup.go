@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -19,8 +18,9 @@ const (
 	// coresPerGroup is how many cores one group can keep busy on the node of its leader. More groups would only divide
 	// the requests among more frames.
 	coresPerGroup = 8
-	// coresPerGroupBelowLevel6 is the value that earlier releases plan with.
-	coresPerGroupBelowLevel6 = 2
+	// coresPerGroupMin is the fewest cores for each group that an existing cluster may keep. Stored clusters of releases up to
+	// 0.5.0 have that many groups, and merging them would move most of their data.
+	coresPerGroupMin = 2
 	// bytesPerGroup is the intended size of a group. It is small enough that a replica is copied within minutes.
 	bytesPerGroup = 16 << 30
 	// groupsPerNode is the fewest groups for each node. With one group per node, nodes in zones of unequal size
@@ -47,13 +47,13 @@ type demand struct {
 	bytes         int64
 	// downNodes counts the unresponsive nodes, which the field nodes does not include.
 	downNodes int
-	// isBelowLevel6 selects coresPerGroupBelowLevel6.
-	isBelowLevel6 bool
+	// hasSmallGroups selects coresPerGroupMin instead of coresPerGroup.
+	hasSmallGroups bool
 }
 
-// belowLevel6 returns the demand as earlier releases see it.
-func (d demand) belowLevel6() demand {
-	d.isBelowLevel6 = true
+// withSmallGroups returns the demand if each group had only coresPerGroupMin cores.
+func (d demand) withSmallGroups() demand {
+	d.hasSmallGroups = true
 	return d
 }
 
@@ -77,7 +77,7 @@ func (view *clusterView) demand() demand {
 }
 
 // liveCores sums the cores of the live nodes. The result all is the plain sum. The result counted determines the number
-// and sizes of groups. From feature level 5 on, it credits the largest node with only as many cores as the second
+// and sizes of groups. It credits the largest node with only as many cores as the second
 // largest has, so that one large machine does not make data move.
 func (view *clusterView) liveCores() (counted, all float64) {
 	largest, second := 0.0, 0.0
@@ -87,8 +87,7 @@ func (view *clusterView) liveCores() (counted, all float64) {
 		second = max(second, min(largest, cores))
 		largest = max(largest, cores)
 	}
-	// The Rebalance that removes groups for this reason needs level 5. A leader of release 0.4.0 would add them again.
-	if !view.state.Has(protocol.Level5) || len(view.liveCandidates) < 2 {
+	if len(view.liveCandidates) < 2 {
 		return all, all
 	}
 	return all - (largest - second), all
@@ -107,8 +106,8 @@ func (d demand) String() string {
 // neededGroups is the number of groups that the cores and the data need.
 func (d demand) neededGroups() float64 {
 	groupsForCores := d.cores / coresPerGroup
-	if d.isBelowLevel6 {
-		groupsForCores = d.cores / coresPerGroupBelowLevel6
+	if d.hasSmallGroups {
+		groupsForCores = d.cores / coresPerGroupMin
 	}
 	return max(float64(d.nodes), groupsForCores, float64(d.bytes)/bytesPerGroup)
 }
@@ -123,13 +122,11 @@ func (d demand) idealPerNode() float64 {
 	return min(d.perNodeMax(), max(groupsPerNode, d.neededGroups()/float64(d.nodes)))
 }
 
-// wantedGroups returns how many groups the cluster should have, given its current and its initial number. It keeps the
-// groups that earlier releases have made for their cores, so that an upgrade moves no data. Such a cluster adds no groups
-// until it has grown into them.
+// wantedGroups returns how many groups the cluster should have, given its current and its initial number. A cluster keeps
+// surplus groups that coresPerGroupMin allows, and adds none until it has grown into them.
 func (d demand) wantedGroups(current, initial int) int {
-	best, formerBest := d.bestGroups(current, initial), d.belowLevel6().bestGroups(current, initial)
-	hasSurplusByRule := best < current && best < formerBest
-	if hasSurplusByRule && float64(current) <= groupsTolerance*float64(formerBest) {
+	best, most := d.bestGroups(current, initial), d.withSmallGroups().bestGroups(current, initial)
+	if best < current && best < most && float64(current) <= groupsTolerance*float64(most) {
 		return current
 	}
 	return best
@@ -204,31 +201,18 @@ func (p *planner) regroup() bool {
 
 // adviseOnGroups adds advice if the number of groups or shards limits the cluster.
 func (p *planner) adviseOnGroups(d demand, current, want int) {
-	s := p.state
 	if d.shards < shardsPerGroup*d.nodes {
 		p.advise("%d shards are too few to spread evenly over %d nodes; only a new cluster can have more", d.shards, d.nodes)
 	}
 	if groupBytes := d.bytes / int64(max(current, want)); groupBytes > 2*bytesPerGroup {
-		remedy := "create a standby with more --shards, and switch to it; see `flotilla follow --help`"
-		// See needsGroupPerShard.
-		if !s.Has(protocol.Level5) && d.outgrowsShards() && d.bytes/int64(d.shards) <= 2*bytesPerGroup {
-			remedy = "after `flotilla upgrade finish`, each shard can have its own group"
-		}
-		p.advise("with %d shards, groups have at least %s on average, so repairs are slow: %s", d.shards, bytesize.Text(groupBytes), remedy)
+		p.advise("with %d shards, groups have at least %s on average, so repairs are slow: "+
+			"create a standby with more --shards, and switch to it; see `flotilla follow --help`", d.shards, bytesize.Text(groupBytes))
 	}
 	tooFew := want > current && (current < d.nodes || float64(2*current) < d.neededGroups())
 	tooMany := current > 4*want
-	needsAdvice := tooFew || tooMany
-	if s.Policy.AutoGroups || !needsAdvice {
-		return
-	}
-	// The command Set needs level 4.
-	if s.Has(protocol.Level4) {
+	if !p.state.Policy.AutoGroups && (tooFew || tooMany) {
 		p.advise("there are %d groups, but %v should have %d: `flotilla settings set groups auto` lets the cluster adjust them",
 			current, d, want)
-	} else if tooFew {
-		p.advise("there are %d groups for %d nodes: after `flotilla upgrade finish`, "+
-			"`flotilla settings set groups auto` lets the cluster adjust them", current, d.nodes)
 	}
 }
 

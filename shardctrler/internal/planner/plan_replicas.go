@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -32,15 +31,13 @@ type stableGroup struct {
 	leader raft.NodeID
 }
 
-// planReplicas gives each group the replicas that it should have. From feature level 6 on, it leaves it to the queue to
-// add the learners of data groups.
+// planReplicas gives each group the replicas that it should have. It leaves it to the queue to add the learners of data
+// groups.
 func (p *planner) planReplicas() {
+	// All swaps count before any is judged. Otherwise the node of a new learner could look too full to the plan that
+	// follows, which would remove the learner and add it again forever.
 	for _, g := range p.state.DataGroups() {
-		// From feature level 6 on, all swaps count before any is judged. Otherwise the node of a new learner could look
-		// too full to the plan that follows, which would remove the learner and add it again forever.
-		if p.pending[g.ID] || p.queue != nil {
-			p.expectSwap(g)
-		}
+		p.expectSwap(g)
 	}
 	for _, g := range p.state.Groups {
 		p.planGroupReplicas(g)
@@ -49,7 +46,6 @@ func (p *planner) planReplicas() {
 		p.warn("groups %s lack replicas, because a disk would be more than %.0f %% full: add nodes, enlarge disks or delete data",
 			phrase.IDs(p.groupsWithoutRoom), 100*fillMax)
 	}
-	p.warnOfFullGroups()
 }
 
 // balanceReplicas evens out the zones and the disks.
@@ -144,10 +140,6 @@ func (p *planner) planGroupReplicas(g topology.Group) {
 		return
 	}
 	set := replicaSet{g, observed, voters, kept, usable, size}
-	if set.isKeptFromChange(&p.clusterView) {
-		p.fullGroups = append(p.fullGroups, g.ID)
-		return
-	}
 	switch missingVoters := size - len(kept); {
 	case p.followPlacement(set):
 	case missingVoters > 0 && learnersThatFit(p.state, len(voters)) == 0:
@@ -211,8 +203,7 @@ func (view *clusterView) hasLostVoter(voters []topology.ObservedMember) bool {
 // replaced because of damage.
 func isQueuedRepair(view *clusterView, g topology.Group, voters, kept []topology.ObservedMember) bool {
 	isOverdue := func(m topology.ObservedMember) bool { return view.isRepairOverdue(m) && !slices.Contains(kept, m) }
-	// The queue needs the operations BeginMoves and HoldCopies.
-	return view.state.Has(protocol.Level6) && g.ID != raft.ConfigGroup && (view.hasLostVoter(voters) || slices.ContainsFunc(voters, isOverdue))
+	return g.ID != raft.ConfigGroup && (view.hasLostVoter(voters) || slices.ContainsFunc(voters, isOverdue))
 }
 
 // shrink removes a group's surplus voters. It picks voters that are unexpectedly absent first, then damaged ones, then
@@ -310,14 +301,10 @@ func (p *planner) planRepair(g topology.Group, observed topology.ObservedGroup, 
 	if missing > 0 && len(candidates) == 0 && p.allReported && len(p.liveCandidates) >= len(observed.Members)+missing-(len(voters)-len(kept)) {
 		p.groupsWithoutRoom = append(p.groupsWithoutRoom, g.ID)
 	}
-	isQueued := p.queue != nil && g.ID != raft.ConfigGroup
-	if addable > 0 && p.pendingChanges < changesMax && !isQueued {
-		// An urgent repair must not wait until the best node is free.
-		if g.ID == raft.ConfigGroup || p.hasLostVoter(voters) {
-			candidates = slices.DeleteFunc(candidates, p.isBusyFor(g.ID))
-		}
+	// The queue adds the learners of the other groups.
+	if g.ID == raft.ConfigGroup && addable > 0 && p.pendingChanges < changesMax {
 		picked := p.pickIdleCandidates(g.ID, candidates, p.candidatesOf(append(slices.Clone(kept), usable...)), addable)
-		if g.ID == raft.ConfigGroup && len(kept) == len(voters) && len(picked) < addable {
+		if len(kept) == len(voters) && len(picked) < addable {
 			// The config group grows by two voters at once, or not at all.
 			return
 		}
@@ -350,7 +337,7 @@ func (p *planner) planRepair(g topology.Group, observed topology.ObservedGroup, 
 	// A fourth voter can give its zone half of the votes, so it waits for a fifth that is in the queue.
 	grown, expectsMore := slices.Concat(staying, usable), len(later) > 0 || (addable > 0 && len(candidates) > 0)
 	weakensZone := len(grown) > len(voters) && !p.hasWeakZone(voters) && p.hasWeakZone(grown)
-	switch mustWait := isQueued && !isRepair && expectsMore && weakensZone; {
+	switch mustWait := g.ID != raft.ConfigGroup && !isRepair && expectsMore && weakensZone; {
 	case !mustWait:
 		p.replaceVoters(g, observed, slices.Concat(staying, later), usable, "the learners have caught up")
 	case p.state.Holds.CancelsMoreReplicas && len(kept) == len(voters):

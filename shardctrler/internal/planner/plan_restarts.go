@@ -3,7 +3,6 @@ package planner
 import (
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -17,10 +16,6 @@ const restartMax = 30 * time.Minute
 
 // findRestarting returns the nodes with data that are in maintenance, or silent but expected to return soon.
 func (view *clusterView) findRestarting() map[raft.NodeID]bool {
-	// Stand-ins need a shard map that sends clients past a preferred leader that is down; see FirstToAsk.
-	if !view.state.Has(protocol.Level5) {
-		return nil
-	}
 	restarting := make(map[raft.NodeID]bool)
 	for _, n := range view.state.Nodes {
 		observed := view.observedNode(n.ID)

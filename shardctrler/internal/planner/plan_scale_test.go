@@ -10,7 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topologytest"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -73,7 +72,7 @@ func TestTheNumberOfGroups(t *testing.T) {
 	}{
 		{"a new small cluster", demand{nodes: 3, cores: 6}, 4, 4},
 		{"a new cluster with many cores", demand{nodes: 3, cores: 96}, 4, 12},
-		{"the same as releases up to 0.5.0 count", demand{nodes: 3, cores: 96, isBelowLevel6: true}, 4, 48},
+		{"the same as releases up to 0.5.0 count", demand{nodes: 3, cores: 96, hasSmallGroups: true}, 4, 48},
 		{"the same after the upgrade", demand{nodes: 3, cores: 96}, 48, 48},
 		{"twelve nodes of eight cores", demand{nodes: 12, cores: 96}, 4, 24},
 		{"a node joins an upgraded cluster", demand{nodes: 13, cores: 104}, 48, 48},
@@ -121,9 +120,7 @@ func TestAnUpgradeRemovesNoGroups(t *testing.T) {
 		}
 		f.checkGroups("after the upgrade", before)
 	}
-	initCmd := topologytest.AutoGroups(1024)
-	initCmd.Level = protocol.Level6
-	newFleet(t, initCmd, 10*gb, machines(12, "abc", 8 /* cores */, 1000*gb)).checkGroups("in a new cluster", 24)
+	newFleet(t, topologytest.AutoGroups(1024), 10*gb, machines(12, "abc", 8 /* cores */, 1000*gb)).checkGroups("in a new cluster", 24)
 }
 
 // Data grows until the large disks are nearly full, and no small disk fills up first.

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -21,8 +20,7 @@ func (d demand) outgrowsShards() bool { return 2*d.neededGroups() > float64(d.sh
 // now.
 func (view *clusterView) needsGroupPerShard(d demand, current int) bool {
 	switch {
-	case !view.state.Has(protocol.Level5) || d.shards > topology.GroupsMax/2:
-		// The Rebalance that separates the shards needs level 5. A leader of release 0.4.0 would move most of them again.
+	case d.shards > topology.GroupsMax/2:
 		return false
 	case d.outgrowsShards():
 		return true
@@ -32,9 +30,9 @@ func (view *clusterView) needsGroupPerShard(d demand, current int) bool {
 		return false
 	}
 	// The shards have their own groups already. Merging the groups would move most shards again, so it must not happen
-	// merely because nodes are down or have not reported their sizes, or because of an upgrade.
+	// merely because nodes are down or have not reported their sizes, or because coresPerGroupMin has made the groups.
 	anySizeKnown := slices.ContainsFunc(view.observed.Groups, func(g topology.ObservedGroup) bool { return g.Size.Known })
-	return shardsPerGroup*d.belowLevel6().neededGroups() > float64(d.shards) || d.downNodes > 0 || !anySizeKnown
+	return shardsPerGroup*d.withSmallGroups().neededGroups() > float64(d.shards) || d.downNodes > 0 || !anySizeKnown
 }
 
 // separateShards adds groups until there is one for each shard, and reports whether it has planned that. It waits for

@@ -6,8 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
-	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topologytest"
 )
@@ -88,13 +86,8 @@ func TestUnequalAndPinnedShardsAreSeparated(t *testing.T) {
 }
 
 func TestAdviceOnLargeGroups(t *testing.T) {
-	initCmd := topologytest.AutoGroups(16)
-	initCmd.Level = protocol.Level4
-	f := newFleet(t, initCmd, 32*bytesPerGroup, machines(4, "abcd", 2 /* cores */, 4000*gb))
-	f.checkGroups("at level 4", 4)
-	f.checkAdvice("upgrade finish", true /* wantPresent */)
-	f.mustOrder(topology.RaiseLevel{Level: protocol.Level5, Nodes: []raft.NodeID{1, 2, 3, 4}})
-	f.checkGroups("at level 5", 16)
+	f := newFleet(t, topologytest.AutoGroups(16), 32*bytesPerGroup, machines(4, "abcd", 2 /* cores */, 4000*gb))
+	f.checkGroups("with much data", 16)
 	f.checkAdvice("standby", false /* wantPresent */)
 	f.resize(33 * bytesPerGroup)
 	f.checkAdvice("standby", true /* wantPresent */)

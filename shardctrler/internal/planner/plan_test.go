@@ -200,7 +200,7 @@ func TestANewMembershipNeedsACaughtUpMajority(t *testing.T) {
 }
 
 func TestConfigGroupGrowsLearnersFirst(t *testing.T) {
-	r := topologytest.NewCluster()
+	r := topologytest.NewServingCluster()
 	r.Apply(topologytest.InitCommand(16 /* shards */, 3 /* replicas */, 2 /* groups */))
 	for _, name := range []string{"b", "c"} {
 		r.Apply(topology.Register{Registration: topologytest.RegistrationOf(name)})
@@ -252,7 +252,7 @@ func TestConfigGroupGrowsLearnersFirst(t *testing.T) {
 }
 
 func TestLeadersAreTransferredWhenSafe(t *testing.T) {
-	r := topologytest.NewCluster()
+	r := topologytest.NewServingCluster()
 	for _, c := range topologytest.BringUpCommands(t, Plan) {
 		r.Apply(c)
 	}
@@ -301,7 +301,7 @@ func TestLeadersAreTransferredWhenSafe(t *testing.T) {
 }
 
 func TestPlanIsBounded(t *testing.T) {
-	r := topologytest.NewCluster()
+	r := topologytest.NewServingCluster()
 	r.Apply(topologytest.InitCommand(1024 /* shards */, 1 /* replicas */, 1000 /* groups */))
 	r.Apply(topology.Commit{Operations: Plan(r.State, topologytest.AllUp(r.State))})
 	planned := Plan(r.State, topologytest.AllUp(r.State))
@@ -321,7 +321,7 @@ func TestPlanIsBounded(t *testing.T) {
 // A membership change takes effect after it was abandoned, so the learner's node may have deleted the replica
 // permanently. The learner is dropped at once.
 func TestAChangeThatGoesThroughAfterAll(t *testing.T) {
-	r := topologytest.AfterBringUp(t, Plan)
+	r := afterBringUp(t)
 	r.MustApply(t, topology.Register{Registration: topologytest.RegistrationOf("another")})
 	g, _ := r.State.Group(2)
 	node := r.State.LastNode

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -110,8 +109,7 @@ func weightInPlace(groups []groupData, share float64) (weight float64) {
 // replica are still removed.
 func (u undoStep) undoRemoval(want int) bool {
 	config := u.state.Config()
-	// Only from level 8 on does a Rebalance keep a group.
-	if !u.state.Has(protocol.Level8) || !config.Balancing {
+	if !config.Balancing {
 		return false
 	}
 	b, kept := topology.Rebalance{Config: config.Num}, make(map[raft.GroupID]bool)

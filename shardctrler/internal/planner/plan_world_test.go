@@ -2,6 +2,7 @@ package planner
 
 import (
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 
@@ -32,7 +33,7 @@ type planWorld struct {
 }
 
 func newPlanWorld(t *rapid.T) *planWorld {
-	w := &planWorld{T: t, Cluster: *topologytest.NewCluster(), dead: make(map[raft.NodeID]bool), leaders: make(map[raft.GroupID]raft.NodeID),
+	w := &planWorld{T: t, Cluster: *topologytest.NewServingCluster(), dead: make(map[raft.NodeID]bool), leaders: make(map[raft.GroupID]raft.NodeID),
 		members: make(map[raft.GroupID][]shardmap.Member), lastReplicaIDs: make(map[raft.GroupID]raft.ReplicaID),
 		loads: make(map[shardmap.ShardID]topology.ShardLoad), zones: rapid.IntRange(1, 3).Draw(t, "zones")}
 	initCmd := topologytest.InitCommand(32, rapid.Uint64Range(1, 4).Draw(t, "replicas"), rapid.Uint64Range(1, 6).Draw(t, "groups"))
@@ -73,7 +74,7 @@ func (w *planWorld) observe() topology.Observed {
 	o := topology.Observed{Quiet: topology.LoadSettleTime}
 	for _, n := range w.State.Nodes {
 		if w.alive(n.ID) {
-			o.Nodes = append(o.Nodes, topology.ObservedNode{ID: n.ID, Alive: true, Ready: true})
+			o.Nodes = append(o.Nodes, topology.ObservedNode{ID: n.ID, Alive: true, Ready: true, Cores: 1})
 		} else {
 			o.Nodes = append(o.Nodes, topology.ObservedNode{ID: n.ID, Silent: 2 * topology.ReplaceAfterDefault})
 		}
@@ -276,6 +277,10 @@ func (w *planWorld) checkFewestMoves(c topology.Command, before, after topology.
 			// The group was already being removed.
 			return
 		}
+		if !w.isEvenAndInPlace(before) {
+			// A removal moves no shard between the remaining groups, so it does not even them out.
+			return
+		}
 	default:
 		return
 	}
@@ -302,4 +307,17 @@ func (w *planWorld) checkFewestMoves(c topology.Command, before, after topology.
 	if fewest := len(after.Owners) - topologytest.MostKept(groups, countsBefore, len(after.Owners)); moved != fewest {
 		w.Fatalf("%T moves %d shards, but %d would be enough", c, moved, fewest)
 	}
+}
+
+// isEvenAndInPlace reports whether the groups of a config serve their shards, and are within one shard of each other.
+func (w *planWorld) isEvenAndInPlace(config topology.Config) bool {
+	counts := make(map[raft.GroupID]int)
+	for shard, g := range config.Owners {
+		if w.State.Shards[shard].Group != g {
+			return false
+		}
+		counts[g]++
+	}
+	sizes := slices.Sorted(maps.Values(counts))
+	return sizes[len(sizes)-1]-sizes[0] <= 1
 }

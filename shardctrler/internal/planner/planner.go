@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -21,14 +20,12 @@ type clusterView struct {
 	liveCandidates []CandidateNode
 	// unfit has the nodes that lose their replicas because they keep failing.
 	unfit map[raft.NodeID]bool
-	// allReported is true if all live nodes have reported their disks and cores, or if the feature level has no such
-	// reports.
+	// allReported is true if all live nodes have reported their disks and cores.
 	allReported bool
 	// tooManyDown is true if more than a third of the nodes are down, so that their replicas are replaced late.
 	tooManyDown bool
 	zoning      zoning
 	// restarting has the nodes with data that are in maintenance, or silent but may return soon.
-	// It is empty below feature level 5.
 	restarting map[raft.NodeID]bool
 }
 
@@ -38,9 +35,8 @@ type planner struct {
 
 	operations []topology.Operation
 	notes      Notes
-	// queue is nil below feature level 6.
+	// queue is set by planCopies.
 	queue *copyQueue
-	// loads is nil below feature level 7.
 	loads *loadModel
 	stepResults
 }
@@ -63,24 +59,18 @@ type stepResults struct {
 	stableGroups []stableGroup
 	// groupsWithoutRoom has the groups that lack a replica because no disk has room.
 	groupsWithoutRoom []raft.GroupID
-	// fullGroups has the groups that should replace a replica, but have no room for a learner.
-	fullGroups []raft.GroupID
 	// standIns has the nodes that should lead groups while their preferred leaders restart or are slow.
 	standIns map[raft.GroupID]raft.NodeID
 }
 
 func newPlanner(s *topology.State, o topology.Observed) *planner {
-	o = atLevel(o, s)
 	p := new(planner)
 	p.clusterView = clusterView{state: s, observed: o, layout: layoutOf(s, o), allReported: true, tooManyDown: s.TooManyDown()}
 	p.stepResults = stepResults{pending: groupsWithPending(s), losesShards: make(map[raft.GroupID]bool), newPreferred: make(map[raft.GroupID]bool)}
 	p.expectedToLeave = make(map[raft.GroupID][]raft.NodeID)
 	p.unfit = p.findUnfit()
 	p.zoning = p.findZoning()
-	// A leader-zone needs the queue, and so the operation HoldCopies; see fillLeaderZone.
-	if s.Has(protocol.Level6) {
-		p.zoning.leaderZone = s.Policy.LeaderZone
-	}
+	p.zoning.leaderZone = s.Policy.LeaderZone
 	p.restarting = p.findRestarting()
 	for _, n := range s.Nodes {
 		if n.State == shardmap.NodeUp && p.observedNode(n.ID).Alive && !p.unfit[n.ID] && !s.Maintenances.Has(n.ID) {
@@ -100,17 +90,13 @@ func newPlanner(s *topology.State, o topology.Observed) *planner {
 			}
 		}
 	}
-	// The model needs the reported costs of shards and busy times of nodes, which a scene stores from level 7 on.
-	if s.Has(protocol.Level7) {
-		p.loads = p.newLoadModel()
-	}
+	p.loads = p.newLoadModel()
 	return p
 }
 
 // hasReported reports whether a node has sent everything that the planner needs to know about it.
 func (view *clusterView) hasReported(id raft.NodeID) bool {
-	// A scene stores the reports of disks and cores from level 4 on.
-	return !view.state.Has(protocol.Level4) || view.observedNode(id).Cores > 0
+	return view.observedNode(id).Cores > 0
 }
 
 // mayBalance reports whether the plan may balance the cluster, in addition to repairing it.

@@ -8,17 +8,14 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topologytest"
 )
 
-// probationFleet returns a small cluster with feature level 5.
+// probationFleet returns a small cluster.
 func probationFleet(t testing.TB, nodes int) *fleet {
-	initCmd := topologytest.AutoGroups(64)
-	initCmd.Level = protocol.Level5
-	f := newFleet(t, initCmd, gb, machines(nodes, "a", 2 /* cores */, 100*gb))
+	f := newFleet(t, topologytest.AutoGroups(64), gb, machines(nodes, "a", 2 /* cores */, 100*gb))
 	f.advance(24 * time.Hour)
 	return f
 }

@@ -4,27 +4,25 @@ import (
 	"cmp"
 
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // Queue returns all copies of shards and replicas that run or wait, the most urgent first. Each has the state that the
-// next plan gives it. Queue depends on its arguments only. It returns nil below feature level 6.
+// next plan gives it. Queue depends on its arguments only.
 //
 // The queue omits two kinds of copies. The replicas of the config group never wait, because they are small and
 // everything depends on them. A replica that moves only for balancing enters the queue when it starts, because the
 // planner chooses it only then; [Foresee] predicts those.
 func Queue(s *topology.State, o topology.Observed) []Copy {
-	// The queue needs the operations BeginMoves, YieldMoves and HoldCopies.
-	if !s.Initialised() || !s.Has(protocol.Level6) {
+	if !s.Initialised() {
 		return nil
 	}
 	return queueOf(s, o).copies
 }
 
-// queueOf returns the queue of the next plan. It needs feature level 6.
+// queueOf returns the queue of the next plan.
 func queueOf(s *topology.State, o topology.Observed) *copyQueue {
 	p := newPlanner(s, o)
 	if p.regroup() {
@@ -141,8 +139,6 @@ const (
 	WaitsForRecovery
 	// WaitsForStalledMove means that another move of WaitGroup makes no progress.
 	WaitsForStalledMove
-	// WaitsForUpgrade means that WaitGroup has as many voters as the feature level allows members.
-	WaitsForUpgrade
 
 	// Only an Outlook has the following reasons; see Setbacks.
 
@@ -199,8 +195,6 @@ func WaitOf(c Copy) phrase.Text {
 		return phrase.New("the recovery or repair of group %d", c.WaitGroup)
 	case WaitsForStalledMove:
 		return phrase.New("another move of group %d, which makes no progress", c.WaitGroup)
-	case WaitsForUpgrade:
-		return phrase.New("feature level 8, which lets group %d have a tenth member", c.WaitGroup)
 	case WaitsForPlanner:
 		return phrase.New("the planner, which fails to start it (see `flotilla status`)")
 	case WaitsForProgress:

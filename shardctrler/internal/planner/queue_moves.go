@@ -38,7 +38,7 @@ func (q *moveQueue) urgencyOf(shard shardmap.ShardID, from, to raft.GroupID) Urg
 	if source.Leaving && (!s.Policy.AutoGroups || slices.ContainsFunc(source.Members, isOnDrainedNode)) {
 		return UrgencyDrain
 	}
-	if q.loads != nil && q.loads.relieves(from, to) {
+	if q.loads.relieves(from, to) {
 		return UrgencyRelief
 	}
 	return UrgencyBalancing

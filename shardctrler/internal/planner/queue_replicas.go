@@ -273,7 +273,7 @@ func (q *replicaQueue) takeSlots(c *Copy) {
 
 // place gives a group a learner for the copy c, or notes why that waits.
 func (q *replicaQueue) place(g *queuedGroup, c *Copy) {
-	limit := limitOfMembers(q.state, g.Group, len(g.voters), len(g.learners))
+	limit := limitOfMembers(q.state, g.ID, len(g.voters)+len(g.learners))
 	if limit.wait == WaitsForChange {
 		limit = cmp.Or(g.learnerBlocker, limit)
 	}
@@ -384,11 +384,8 @@ func (q *replicaQueue) planChanges() {
 }
 
 // admitsBalancing reports whether a replica of a group may now be copied to a node for the sake of balancing. If so, it
-// adds the copy to the queue, and the caller must add the learner. Below feature level 6, q is nil and admits all.
+// adds the copy to the queue, and the caller must add the learner.
 func (q *copyQueue) admitsBalancing(group raft.GroupID, to raft.NodeID) bool {
-	if q == nil {
-		return true
-	}
 	c := Copy{Urgency: UrgencyBalancing, Group: group, Bytes: q.groupUse(group).servedBytes, Node: to}
 	if q.isHeldBack() || q.pending[group] || q.pendingChanges >= changesMax || q.replicas.limitFor(&c, to).wait != Runs {
 		return false

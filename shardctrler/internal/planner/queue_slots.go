@@ -5,7 +5,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// From feature level 6 on, the pace of each node says how many moves the groups that it leads take part in; see
+// The pace of each node says how many moves the groups that it leads take part in; see
 // ObservedNode.MovesMax. All moves of a node share one budget, so their number does not decide how much is copied. But
 // many small moves at once hide each other's round trips, and share syncs and decisions of the config group.
 

@@ -5,7 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -13,7 +12,7 @@ import (
 
 // newSplittingFleet returns a fleet whose only group gives half of its 64 shards to a new one.
 func newSplittingFleet(t *testing.T, shardBytes int64, movesMax uint64) *slowFleet {
-	initCmd := topology.Init{Shards: 64, Replicas: 3, Groups: 1, Level: protocol.Level6}
+	initCmd := topology.Init{Shards: 64, Replicas: 3, Groups: 1}
 	f := &slowFleet{fleet: newFleet(t, initCmd, 64*shardBytes, machines(3, "a", 4, 100*gb)), movesMax: movesMax}
 	f.addGroups(1)
 	return f

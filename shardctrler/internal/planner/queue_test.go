@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -29,7 +28,7 @@ type slowFleet struct {
 }
 
 func newSlowFleet(t *testing.T, nodes int, replicas, groups uint64) *slowFleet {
-	initCmd := topology.Init{Shards: 1024, Replicas: replicas, Groups: groups, Level: protocol.Level6}
+	initCmd := topology.Init{Shards: 1024, Replicas: replicas, Groups: groups}
 	return &slowFleet{fleet: newFleet(t, initCmd, 10*gb, machines(nodes, "a", 4, 100*gb)), caughtUp: make(map[raft.ReplicaKey]bool)}
 }
 
@@ -480,7 +479,7 @@ func TestARepairTakesTheRoomOfAMove(t *testing.T) {
 }
 
 func TestMoreReplicasWeakenNoZone(t *testing.T) {
-	initCmd := topology.Init{Shards: 1024, Replicas: 3, Groups: 1, Level: protocol.Level6}
+	initCmd := topology.Init{Shards: 1024, Replicas: 3, Groups: 1}
 	f := &slowFleet{fleet: newFleet(t, initCmd, gb, machinesInZones("abcabc")), caughtUp: make(map[raft.ReplicaKey]bool), copiesMax: 1}
 	f.mustOrder(topology.Set{Name: topology.SettingReplicas, Number: 5})
 	first := f.rest()[0]
@@ -695,20 +694,6 @@ func TestMissingReportsChangeNoCopy(t *testing.T) {
 	}
 }
 
-// The moves that wait when the feature level rises are begun by the queue.
-func TestTheQueueTakesOverAfterAnUpgrade(t *testing.T) {
-	f := &slowFleet{fleet: newFleet(t, topology.Init{Shards: 16, Replicas: 3, Groups: 1}, gb, machines(3, "a", 4, 100*gb))}
-	f.addGroups(1)
-	if queue := f.rest(); queue != nil || len(f.state.MovesUnderWay()) != topology.MovesPerGroup {
-		t.Fatalf("at level 5, the queue is %+v, and %d moves run", queue, len(f.state.MovesUnderWay()))
-	}
-	f.mustOrder(topology.RaiseLevel{Level: protocol.Level6, Nodes: []raft.NodeID{1, 2, 3}})
-	f.finishAll(func([]Copy) {})
-	if shards := f.state.ShardsOf(3); len(shards) != 8 {
-		t.Errorf("the new group has the shards %v, want 8", shards)
-	}
-}
-
 func TestTheQueueInAnyHistory(t *testing.T) { queueInHistories(t, 0, 5) }
 
 // In this history, a node gets a learner while several of its other replicas are about to leave.
@@ -720,7 +705,7 @@ func queueInHistories(t *testing.T, firstSeed, histories uint64) {
 	for seed := firstSeed; seed < firstSeed+histories; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 0))
-			initCmd := topology.Init{Shards: 64, Replicas: 3, Groups: 8, AutoGroups: seed%2 == 0, Level: protocol.Level6}
+			initCmd := topology.Init{Shards: 64, Replicas: 3, Groups: 8, AutoGroups: seed%2 == 0}
 			zones := []string{"a", "ab", "abc"}[seed%3]
 			f := &slowFleet{fleet: newFleet(t, initCmd, 10*gb, machines(6, zones, 4, 100*gb)), caughtUp: make(map[raft.ReplicaKey]bool)}
 			lost := raft.NodeID(1 + rng.IntN(6))

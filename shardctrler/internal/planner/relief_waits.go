@@ -5,19 +5,12 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
 // This file decides which groups may take part in a relief while other copies run. In a large cluster some copy nearly
 // always does, and one that is stuck has no end.
-
-// waitsForAllMoves reports whether a move anywhere holds up all reliefs. It does below feature level 8, because a scene
-// does not store there when the shards of each group have moved.
-func waitsForAllMoves(view *clusterView) bool {
-	return !view.state.Has(protocol.Level8) && !isQuiet(view)
-}
 
 // isQuiet reports whether no shard moves, is due to move, or has moved in the last LoadSettleTime.
 func isQuiet(view *clusterView) bool {

@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -68,17 +67,6 @@ func TestAGroupIsRelievedBesideAnotherMove(t *testing.T) {
 	if err != nil || !strings.Contains(strings.Join(x.Facts, "\n"), "loads (") {
 		t.Errorf("the decision is explained without its loads: %+v, %v", x, err)
 	}
-}
-
-func TestAnyMoveHoldsUpAReliefBelowLevel8(t *testing.T) {
-	f := newBusyFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 8, Level: protocol.Level7}, 64*mb, machines(3, "abc", 4 /* cores */, 100*gb))
-	f.startEndlessMove(2, 3)
-	f.spread(f.reads, 4, 0.9)
-	f.runAndCount(5*time.Minute, 0, 0)
-	f.checkExplains(4, "once no shard has moved for 30s; after `flotilla upgrade finish`, moves of other groups do not count")
-	f.stuck = nil
-	f.runAndCount(topology.LoadSettleTime, 1, 0)
-	f.runAndCount(2*time.Minute, 2, 0)
 }
 
 func TestAGroupWaitsForItsOwnMove(t *testing.T) {
@@ -207,7 +195,7 @@ func TestAReliefDisplacesBalancing(t *testing.T) {
 
 // The group should lose replicas, but keeps all of them as long as none is whole.
 func TestAGroupWithoutAWholeReplicaHoldsUpNoBalancing(t *testing.T) {
-	f := newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 8, Level: protocol.Level8}, gb, machines(4, "a", 2 /* cores */, 100*gb))
+	f := newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 8}, gb, machines(4, "a", 2 /* cores */, 100*gb))
 	f.damage(2, 0 /* unrepaired */, f.members(2)...)
 	f.mustOrder(topology.Set{Name: topology.SettingReplicas, Number: 1})
 	f.settle()

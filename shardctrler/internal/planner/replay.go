@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"reflect"
 
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
@@ -16,6 +17,9 @@ func Replay(d *topology.Decision) (difference string, err error) {
 	}
 	if d.Order != nil {
 		return replayOrder(d, inputs)
+	}
+	if !inputs.State.Has(protocol.Serving) {
+		return "", fmt.Errorf("it was made at feature level %d, and this release plans only from level %d on", inputs.State.FeatureLevel(), protocol.Serving)
 	}
 	planned := Plan(inputs.State, inputs.Observed)
 	for i := range max(len(planned), len(d.Planned)) {

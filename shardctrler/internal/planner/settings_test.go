@@ -14,7 +14,7 @@ func TestWrongSettingsChangeNothing(t *testing.T) {
 	before := f.state.Policy
 	for want, c := range map[string]topology.Set{
 		"odd number":      {Name: topology.SettingReplicas, Number: 2},
-		"from 1 to 7":     {Name: topology.SettingReplicas, Number: 9},
+		"from 1 to 9":     {Name: topology.SettingReplicas, Number: 11},
 		"add nodes first": {Name: topology.SettingReplicas, Number: 5},
 		"want 64KiB":      {Name: topology.SettingCopyRate, Number: 1000},
 		"want 1s":         {Name: topology.SettingReplaceAfter, Number: 999},

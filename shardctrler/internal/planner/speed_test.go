@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topologytest"
@@ -32,7 +31,6 @@ func millis(base, peak, usual time.Duration) topology.RoundTrip {
 
 func newLinkedFleet(t *testing.T, nodes int, zones string) *linkedFleet {
 	initCmd := topologytest.AutoGroups(128)
-	initCmd.Level = protocol.Level7
 	return &linkedFleet{fleet: newFleet(t, initCmd, 10*gb, machines(nodes, zones, 2 /* cores */, 100*gb)),
 		ofNode: make(map[raft.NodeID]topology.RoundTrip), ofZone: make(map[string]topology.RoundTrip), work: make(map[raft.NodeID]Work)}
 }
@@ -251,16 +249,6 @@ func TestAnOperatorSeesAndOverrulesASlowNode(t *testing.T) {
 	f.mustOrder(topology.Prefer{Group: 2, Node: 1})
 	f.pass(0)
 	f.want(1, topology.Fast, true /* leads */)
-}
-
-func TestSpeedNeedsLevel7(t *testing.T) {
-	f := &linkedFleet{fleet: probationFleet(t, 3), ofNode: map[raft.NodeID]topology.RoundTrip{1: millis(300, 300, 2)}}
-	var o topology.Observed
-	for _, now := range []time.Time{time.Unix(1, 0), time.Unix(100, 0)} {
-		if due := f.watch.Review(now, f.state, f.links(), &o); len(due)+len(o.SeemSlow) > 0 {
-			t.Errorf("got the verdicts %v, and %v seem slow", due, o.SeemSlow)
-		}
-	}
 }
 
 func TestASlowNodeRecoversAtItsUsualSpeed(t *testing.T) {

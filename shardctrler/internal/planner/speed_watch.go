@@ -4,7 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
@@ -142,10 +141,6 @@ func (t trend) follow(now time.Time, recorded, found topology.Speed) trend {
 
 // Review returns the verdicts that are due, which the caller must commit. It notes in o which nodes seem slow.
 func (w *SpeedWatch) Review(now time.Time, s *topology.State, links *Links, o *topology.Observed) (due []topology.SetSpeed) {
-	// The command SetSpeed needs level 7.
-	if !s.Has(protocol.Level7) {
-		return nil
-	}
 	judge := speedJudge{state: s, work: links.work, standings: links.standings(s), betweenZones: links.fastestBetweenZones(s)}
 	trends := make(map[raft.NodeID]trend)
 	var seemSlow []raft.NodeID

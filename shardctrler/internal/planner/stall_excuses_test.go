@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -15,7 +14,7 @@ import (
 
 // watchSmallGroups returns a cluster with two small data groups.
 func watchSmallGroups(t *testing.T, nodes int) *watchedFleet {
-	initCmd := topology.Init{Shards: 16, Replicas: 3, Groups: 2, Level: protocol.Level7}
+	initCmd := topology.Init{Shards: 16, Replicas: 3, Groups: 2}
 	return watchFleet(&slowFleet{fleet: newFleet(t, initCmd, mb, machines(nodes, "a", 4, 100*gb)), caughtUp: make(map[raft.ReplicaKey]bool)})
 }
 

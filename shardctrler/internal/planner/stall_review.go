@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -64,8 +63,7 @@ func (r *stallReview) excusedAt(goal Goal) (at time.Time) {
 	case goal.Kind == GoalRecovery:
 		// A group stays in doubt until its moves have ended.
 		at = r.watch.advancedAt[goal.Group]
-	case r.view.pendingChanges >= changesMax, !r.State.Has(protocol.Level6):
-		// Without the operation BeginMoves, there is no queue that tells what a goal waits for.
+	case r.view.pendingChanges >= changesMax:
 		at = r.nodeAdvancedAt[0]
 	}
 	return at
@@ -139,9 +137,6 @@ func (r *stallReview) causeOf(goal Goal, restarts int) phrase.Text {
 		return phrase.New("the planner counts replace-after from the last election in the config group")
 	case !hasLeader:
 		return phrase.New("no leader has reported")
-	case goal.Kind == GoalReplicas && len(voters) >= topology.MembersMax(r.State):
-		// The queue omits the config group.
-		return phrase.New("it waits for %s", WaitOf(Copy{Wait: WaitsForUpgrade, WaitGroup: goal.Group}))
 	case isPending:
 		return phrase.New("the operation %s does not end", pending.Body.Kind())
 	case slices.ContainsFunc(copies, func(c Copy) bool { return c.Started }):

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -128,13 +127,6 @@ func TestAStallWithoutAKnownCauseIsReported(t *testing.T) {
 	}
 }
 
-func TestNineReplicasStallAtLevel7(t *testing.T) {
-	initCmd := topology.Init{Shards: 16, Replicas: 9, Groups: 1, Level: protocol.Level7}
-	f := watchFleet(&slowFleet{fleet: newFleet(t, initCmd, gb, machines(10, "a", 4, 100*gb))})
-	f.mustOrder(topology.DrainNode{Node: f.state.Groups[1].Members[8].Node})
-	f.wantStall(StallAfter, f.advance(), "the drain of group 2", "it waits for feature level 8")
-}
-
 func TestWhatAnOperatorHoldsIsNoStall(t *testing.T) {
 	for name, hold := range map[string]topology.Command{"pause": topology.PauseMoves{}, "cancellation": topology.CancelAllMoves{}} {
 		t.Run(name, func(t *testing.T) {
@@ -239,7 +231,7 @@ func TestNothingStallsWhileCopiesAdvance(t *testing.T) {
 	for seed := range uint64(6) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng, zones := rand.New(rand.NewPCG(seed, 0)), []string{"a", "ab", "abc"}[seed%3]
-			initCmd := topology.Init{Shards: 64, Replicas: 3, Groups: 8, AutoGroups: seed%2 == 0, Level: protocol.Level7}
+			initCmd := topology.Init{Shards: 64, Replicas: 3, Groups: 8, AutoGroups: seed%2 == 0}
 			f := watchFleet(&slowFleet{fleet: newFleet(t, initCmd, 10*gb, machines(9, zones, 4, 100*gb)), caughtUp: make(map[raft.ReplicaKey]bool)})
 			for range 20 {
 				f.drawEvent(rng, zones)

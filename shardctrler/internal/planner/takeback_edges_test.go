@@ -5,14 +5,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
 // growingFleet returns a fleet whose new groups have just begun to get their shards, and the order that drains its new nodes.
 func growingFleet(t *testing.T, oldNodes, newNodes int) (f *timedFleet, takeBack func()) {
-	policy := topology.Init{Shards: 256, Replicas: 3, Groups: 4, AutoGroups: true, Level: protocol.Level8}
+	policy := topology.Init{Shards: 256, Replicas: 3, Groups: 4, AutoGroups: true}
 	f = withTime(newFleet(t, policy, gb, machines(oldNodes, "abc", 2, 200*gb)))
 	takeBack = joinAndDrain(machines(newNodes, "abc", 2, 200*gb))(f)
 	for !slices.ContainsFunc(f.state.Moves, topology.Move.MayYield) {
@@ -55,7 +54,7 @@ func TestAShardReturnsIfItsRemovedGroupGetsItAfterAll(t *testing.T) {
 }
 
 func TestTheRemovalOfAnEmptyGroupMovesNoShard(t *testing.T) {
-	f := withTime(newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 4, Level: protocol.Level8}, gb, machines(4, "a", 2, 200*gb)))
+	f := withTime(newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 4}, gb, machines(4, "a", 2, 200*gb)))
 	// The groups then have equal sizes, but unequal numbers of shards.
 	f.shardBytes[0] = gb / 4
 	f.settle()
@@ -71,7 +70,7 @@ func TestTheRemovalOfAnEmptyGroupMovesNoShard(t *testing.T) {
 // BenchmarkUndoneGrowth measures a cluster of 205 nodes and 1,025 groups, of which half are new and are drained again. For the
 // stall watch, all moves have stalled.
 func BenchmarkUndoneGrowth(b *testing.B) {
-	policy := topology.Init{Shards: 16384, Replicas: 3, Groups: 4, AutoGroups: true, Level: protocol.Level8}
+	policy := topology.Init{Shards: 16384, Replicas: 3, Groups: 4, AutoGroups: true}
 	all := machines(205, "abc", 40 /* cores */, 1000*gb)
 	f := withTime(newFleet(b, policy, 1000*gb, all[:102]))
 	takeBack := joinAndDrain(all[102:])(f)

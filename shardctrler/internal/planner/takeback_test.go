@@ -7,7 +7,6 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -282,7 +281,7 @@ func (c takeBackCost) String() string {
 }
 
 func TestAGrowthThatIsTakenBackLeavesTheOldGroups(t *testing.T) {
-	f := withTime(newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 4, AutoGroups: true, Level: protocol.Level8}, gb, machines(3, "abc", 2, 200*gb)))
+	f := withTime(newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 4, AutoGroups: true}, gb, machines(3, "abc", 2, 200*gb)))
 	before := f.state
 	cost, _ := f.changeMind(joinAndDrain(machines(3, "abc", 2, 200*gb)), joinTicks+6)
 	if cost.undoing == 0 || cost.copied > cost.undoing+0.05 || !slices.Equal(f.state.ServingGroups(), before.ServingGroups()) {
@@ -291,7 +290,7 @@ func TestAGrowthThatIsTakenBackLeavesTheOldGroups(t *testing.T) {
 }
 
 func TestFewerReplicasEndTheCopiesThatNoRepairNeeds(t *testing.T) {
-	f := withTime(newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 2, Level: protocol.Level8}, gb, machines(6, "a", 2, 200*gb)))
+	f := withTime(newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 2}, gb, machines(6, "a", 2, 200*gb)))
 	if cost, _ := f.changeMind(replicasAndBack(5), 3); cost.copied > 0 || f.learnerCount() > 0 {
 		t.Error(cost)
 	}
@@ -318,7 +317,7 @@ func TestEachOrderIsTakenBackCheaply(t *testing.T) {
 	for name, change := range changes {
 		for _, isAuto := range []bool{false, true} {
 			for _, ticks := range []int{1, 5, 12, 16} {
-				policy := topology.Init{Shards: 128, Replicas: 3, Groups: 8, AutoGroups: isAuto, Level: protocol.Level8}
+				policy := topology.Init{Shards: 128, Replicas: 3, Groups: 8, AutoGroups: isAuto}
 				cost, _ := withTime(newFleet(t, policy, 32*gb, machines(8, "abcd", 4, 400*gb))).changeMind(change, ticks)
 				if cost.copied > 1.25*cost.undoing+min(0.08, cost.undoing+0.01) {
 					t.Errorf("%s, after %d ticks, with automatic groups %v: %v", name, ticks, isAuto, cost)
@@ -331,7 +330,7 @@ func TestEachOrderIsTakenBackCheaply(t *testing.T) {
 // Balancing answers the order with a second copy, which only swaps the roles of two nodes once the order is gone.
 func TestBalancingEndsWithTheOrderThatCausedIt(t *testing.T) {
 	for to := range raft.NodeID(4) {
-		f := withTime(newFleet(t, topology.Init{Shards: 256, Replicas: 1, Groups: 7, Level: protocol.Level8}, gb, machines(4, "a", 4, 400*gb)))
+		f := withTime(newFleet(t, topology.Init{Shards: 256, Replicas: 1, Groups: 7}, gb, machines(4, "a", 4, 400*gb)))
 		if cost, _ := f.changeMind(moveReplicaAndBack(to+1), 2); cost.copied > 0.05 {
 			t.Errorf("a move to node %d: %v", to+1, cost)
 		}
@@ -345,7 +344,7 @@ func TestARoundedNumberOfGroupsIsTakenBack(t *testing.T) {
 		nodes  int
 		change changeOfMind
 	}{{5, 10, drainAndBack(1)}, {4, 6, joinAndDrain(machines(5, "a", 4, 4000*gb))}} {
-		policy := topology.Init{Shards: 256, Replicas: 3, Groups: c.groups, AutoGroups: true, Level: protocol.Level8}
+		policy := topology.Init{Shards: 256, Replicas: 3, Groups: c.groups, AutoGroups: true}
 		f := withTime(newFleet(t, policy, 400*gb, machines(c.nodes, "a", 4, 4000*gb)))
 		before := f.state
 		cost, _ := f.changeMind(c.change, joinTicks+1)
@@ -355,18 +354,16 @@ func TestARoundedNumberOfGroupsIsTakenBack(t *testing.T) {
 	}
 }
 
-func TestARemovalCancelsTheMovesThatItOverrulesFromLevel8On(t *testing.T) {
-	for level, want := range map[uint32]bool{protocol.Level7: false, protocol.Level8: true} {
-		f := withTime(newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 4, AutoGroups: true, Level: level}, gb, machines(3, "abc", 2, 200*gb)))
-		takeBack := joinAndDrain(machines(3, "abc", 2, 200*gb))(f)
-		for !slices.ContainsFunc(f.state.Moves, topology.Move.MayYield) {
-			f.tick()
-		}
-		takeBack()
-		f.commit(f.observe(), Plan(f.state, f.observe()))
-		if got := !slices.ContainsFunc(f.state.Moves, topology.Move.MayYield); got != want || len(f.state.ServingGroups()) != 4 {
-			t.Errorf("level %d: the groups are %v, and all moves are cancelled: %v", level, f.state.ServingGroups(), got)
-		}
+func TestARemovalCancelsTheMovesThatItOverrules(t *testing.T) {
+	f := withTime(newFleet(t, topology.Init{Shards: 64, Replicas: 3, Groups: 4, AutoGroups: true}, gb, machines(3, "abc", 2, 200*gb)))
+	takeBack := joinAndDrain(machines(3, "abc", 2, 200*gb))(f)
+	for !slices.ContainsFunc(f.state.Moves, topology.Move.MayYield) {
+		f.tick()
+	}
+	takeBack()
+	f.commit(f.observe(), Plan(f.state, f.observe()))
+	if isRunning := slices.ContainsFunc(f.state.Moves, topology.Move.MayYield); isRunning || len(f.state.ServingGroups()) != 4 {
+		t.Errorf("the groups are %v, and moves still run: %v", f.state.ServingGroups(), isRunning)
 	}
 }
 
@@ -400,7 +397,7 @@ func drawChangeOfMind(t *rapid.T, f *timedFleet, hardware func(n int) []machine)
 // return to the same nodes, so that the planner then evens out the zones or the sizes of groups.
 func TestTakingBackCostsLittleMoreThanUndoing(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		policy := topology.Init{Shards: 256, Level: protocol.Level8, AutoGroups: rapid.Bool().Draw(rt, "auto")}
+		policy := topology.Init{Shards: 256, AutoGroups: rapid.Bool().Draw(rt, "auto")}
 		policy.Replicas = rapid.SampledFrom([]uint64{3, 5, 1}).Draw(rt, "replicas")
 		policy.Groups = rapid.Uint64Range(4, 24).Draw(rt, "groups")
 		zones := rapid.SampledFrom([]string{"a", "abc", "abcd", "aabc"}).Draw(rt, "zones")

@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topologytest"
@@ -114,7 +113,6 @@ func (w *workdays) flapLinks(f *busyFleet) {
 // simulateWorkdays runs a cluster with 10 GiB and about 20 shards for each node.
 func simulateWorkdays(t *testing.T, seed uint64, nodes int, d time.Duration) tally {
 	initCmd := topologytest.AutoGroups(1 << bits.Len(uint(16*nodes)))
-	initCmd.Level = protocol.Level8
 	f := newBusyFleet(t, initCmd, int64(nodes)*10*gb, machines(nodes, "abc", 2 /* cores */, 200*gb))
 	w := newWorkdays(seed, nodes, len(f.reads))
 	for range d / time.Minute {

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -37,16 +36,13 @@ type Foresight struct {
 	// The field Copied is the total size in bytes of all moves and new replicas, counted once for each receiving
 	// replica.
 	Copied uint64
-	// Nodes is sorted by node. It is empty if no sizes are known.
+	// Nodes is sorted by node.
 	Nodes []NodeChange
 	// Waits describes the problems that would remain at the end, such as a group without a majority.
 	Waits []string
-
-	isCutShort bool
+	// IsCutShort is true if the forecast lacks later steps, because planning took too many rounds.
+	IsCutShort bool
 }
-
-// IsCutShort reports whether a forecast lacks later steps, because planning took too many rounds.
-func IsCutShort(f Foresight) bool { return f.isCutShort }
 
 // ShardChange is a shard that would go to another group.
 type ShardChange struct {
@@ -96,11 +92,7 @@ func Foresee(checkCanceled func() error, s *topology.State, o topology.Observed,
 	for i, zone := range w.Add {
 		name := fmt.Sprintf("new-%d", i+1)
 		reg := topology.Registration{RandomID: "what-if-" + name, Name: name, Zone: zone, Addr: name + ":0"}
-		register := topology.Register{Registration: reg}
-		// The command Register has a level from level 2 on.
-		if s.Has(protocol.Level2) {
-			register.Highest = s.FeatureLevel()
-		}
+		register := topology.Register{Registration: reg, Highest: s.FeatureLevel()}
 		if err := f.apply(register); err != nil {
 			return Foresight{}, err
 		}
@@ -162,7 +154,7 @@ func Foresee(checkCanceled func() error, s *topology.State, o topology.Observed,
 			break
 		}
 		if round >= foreseeRounds {
-			forecast.isCutShort = true
+			forecast.IsCutShort = true
 			forecast.Waits = append(forecast.Waits, fmt.Sprintf("planning stopped after %d rounds: later steps are not shown", foreseeRounds))
 			break
 		}
@@ -175,7 +167,7 @@ func Foresee(checkCanceled func() error, s *topology.State, o topology.Observed,
 		}
 	}
 	f.recordChanges(s, o, &forecast)
-	f.recordBytes(s, &forecast)
+	f.recordBytes(&forecast)
 	return forecast, nil
 }
 
@@ -233,15 +225,11 @@ func nodesOf(members []shardmap.Member) []raft.NodeID {
 }
 
 // recordBytes records how much was copied, and what the groups and nodes store.
-func (f *dryRun) recordBytes(before *topology.State, forecast *Foresight) {
+func (f *dryRun) recordBytes(forecast *Foresight) {
 	forecast.Copied = uint64(f.copiedBytes)
 	groups := f.groupBytes()
 	for i := range forecast.Replicas {
 		forecast.Replicas[i].Bytes = uint64(groups[forecast.Replicas[i].Group])
-	}
-	// Sizes and disks are reported from level 4 on.
-	if !before.Has(protocol.Level4) {
-		return
 	}
 	stored := f.storedBytes()
 	for _, n := range f.state.Nodes {

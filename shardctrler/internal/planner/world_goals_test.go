@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -141,9 +140,8 @@ func (w *wideWorld) unreachedGoals() (goals []string) {
 		add("%d moves, operations or recoveries have not ended", n)
 	}
 	for _, a := range w.applicants {
-		// Below level 8, the refusal tells the operator to remove the node that has the name.
 		old := w.nodesWhere(func(n topology.Node) bool { return n.Name == a.Name })
-		if s.Has(protocol.Level8) && (len(old) == 0 || w.isOverdue(old[0], 1)) {
+		if len(old) == 0 || w.isOverdue(old[0], 1) {
 			w.fail("%s has lost its disk, and cannot join", a.Name)
 		}
 	}
@@ -196,10 +194,6 @@ func (w *wideWorld) couldSpreadFurther(g topology.Group) bool {
 	for _, m := range g.Members {
 		inZone[w.node(m.Node).Zone]++
 		most = max(most, inZone[w.node(m.Node).Zone])
-	}
-	if len(g.Members) == 9 && !w.state.Has(protocol.Level8) && 2*most < len(g.Members) {
-		// Such a group has no room for a learner, and survives the loss of any zone.
-		return false
 	}
 	return slices.ContainsFunc(w.freeNodes(g), func(id raft.NodeID) bool {
 		return inZone[w.node(id).Zone]+2 <= most && w.fillWith(id, w.sizeOf(g.ID)) < 0.8 && !w.fullDisks(w.sizeOf(g.ID), id).isTrue

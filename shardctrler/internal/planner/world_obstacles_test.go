@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -114,8 +113,6 @@ func (w *wideWorld) obstacleOfCopy(c Copy) namedObstacle {
 		return namedObstacle{isTrue: len(w.freeNodes(g)) == 0, remove: w.addNodeIn(w.drawZone())}
 	case c.Wait == WaitsForMajority:
 		return w.lostMajority(c.WaitGroup)
-	case c.Wait == WaitsForUpgrade:
-		return w.fullGroups(g)
 	}
 	return namedObstacle{}
 }
@@ -168,8 +165,6 @@ func (w *wideWorld) obstacleOfWarning(text string) namedObstacle {
 		largest = max(largest, w.sizeOf(g.ID))
 	}
 	switch {
-	case says("members below feature level 8"):
-		return w.fullGroups(s.Groups...)
 	case says("no node of that zone"):
 		return namedObstacle{isTrue: len(inLeaderZone) == 0, remove: w.addNodeIn(s.Policy.LeaderZone)}
 	case says("balancing is off"):
@@ -246,12 +241,6 @@ func (w *wideWorld) lostMajority(group raft.GroupID) namedObstacle {
 		o.remove()
 		w.recoverGroup(group)
 	}}
-}
-
-// fullGroups is true if one of the groups has nine voters, and no room for a tenth member.
-func (w *wideWorld) fullGroups(groups ...topology.Group) namedObstacle {
-	hasNine := slices.ContainsFunc(groups, func(g topology.Group) bool { return len(votersOf(g.Members)) == 9 })
-	return namedObstacle{isTrue: hasNine && !w.state.Has(protocol.Level8), remove: w.ordering(topology.RaiseLevel{Level: protocol.Level8, Nodes: w.allNodes()})}
 }
 
 func (w *wideWorld) addNodeIn(zone string) func() {

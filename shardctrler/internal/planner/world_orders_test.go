@@ -239,7 +239,7 @@ func (w *wideWorld) drawRareOrder() givenOrder {
 			return givenOrder{}
 		}
 	}
-	return undoneBy(topology.RaiseLevel{Level: protocol.Level8, Nodes: w.allNodes(), By: "an operator"})
+	return undoneBy(topology.RaiseLevel{Level: protocol.Level9, Nodes: w.allNodes(), By: "an operator"})
 }
 
 // recoverGroup reports whether a group has no majority, and is now recovered from one of its voters.

@@ -4,13 +4,12 @@ import (
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/zones"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
 // zoning says how a plan treats nodes without a zone, if other nodes have one. Such a node may be in any zone, so a
-// replica on it adds no safety. The zero value treats "" like any other zone, as feature levels below 5 do.
+// replica on it adds no safety. The zero value treats "" like any other zone.
 type zoning struct {
 	// mixed is true if some nodes have a zone and some have none.
 	mixed bool
@@ -25,8 +24,7 @@ type zoning struct {
 	// true if the field incomplete is true, and either nodes are still getting their zones, or the field avoided is
 	// false.
 	repairsWait bool
-	// leaderZone is the zone in which each group should have a replica. It is empty if there is none, and below feature
-	// level 6.
+	// leaderZone is the zone in which each group should have a replica. It is empty if there is none.
 	leaderZone string
 }
 
@@ -44,8 +42,7 @@ func (view *clusterView) findZoning() zoning {
 			nodesByZone[n.Zone]++
 		}
 	}
-	// The rule needs the report Observed.ZonesArriving, which a scene stores from level 5 on.
-	if !view.state.Has(protocol.Level5) || withZone == 0 || withoutZone == 0 {
+	if withZone == 0 || withoutZone == 0 {
 		return zoning{}
 	}
 	z := zoning{mixed: true, avoided: withZone > withoutZone && zones.CanSurviveZoneLoss(int(view.state.Policy.Replicas), nodesByZone), incomplete: unzonedReplicas > 0}

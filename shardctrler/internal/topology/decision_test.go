@@ -15,6 +15,9 @@ import (
 func TestScenesRoundTrip(t *testing.T) {
 	r := topologytest.AfterBringUp(t, planner.Plan)
 	observed := topologytest.AllUp(r.State)
+	for i := range observed.Nodes {
+		observed.Nodes[i].Cores = 0 // The lowest level does not store them.
+	}
 	observed.Quiet, observed.Groups[1].Measured = time.Hour, time.Minute
 	observed.Groups[1].Loads = []topology.ShardLoad{{Shard: 3, Reads: 1, Writes: 1 << 40, Bytes: 7}}
 	observed.Groups[2].Members[1].Stalled, observed.Groups[2].Members[1].Lag = true, -1

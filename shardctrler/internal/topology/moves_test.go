@@ -277,23 +277,3 @@ func TestAStalledMoveHoldsUpOnlyItsGroups(t *testing.T) {
 		t.Errorf("%d moves are under way, %d of them stalled", n, len(underWay))
 	}
 }
-
-// Other moves are planned, however many moves wait behind a stalled one.
-func TestOthersArePlannedBesideStalledMoves(t *testing.T) {
-	for _, stalled := range []bool{false, true} {
-		d := topology.NewDraft(topologytest.AfterBringUp(t, planner.Plan).State, 1_000 /* index */, 1_000_000 /* stamp */)
-		owners := slices.Clone(d.Config().Owners)
-		owners[0] = d.Shards[1].Group
-		for i := range topology.MovesMax {
-			shard := shardmap.ShardID(100 + i)
-			owners[shard] = 101
-			d.PutMove(topology.Move{ID: topology.OperationID(1_000 + i), Shard: shard, From: 100, To: 101, Begun: i == 0, Stalled: i == 0 && stalled})
-		}
-		d.AddConfig("a test wants it", owners, nil)
-		s, _ := d.Finish()
-		planned := planner.Plan(s, topologytest.AllUp(s))
-		if starts := slices.ContainsFunc(planned, func(o topology.Operation) bool { return o.Body.Kind() == "move" }); starts != stalled {
-			t.Errorf("with stalled = %v, the plan is %+v; want a new move only if the others are stalled", stalled, planned)
-		}
-	}
-}

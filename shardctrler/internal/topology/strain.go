@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -127,11 +126,8 @@ func (o *Observed) EndSettling() {
 }
 
 // TrackLoads records in an observation how long its loads have lasted. It continues an earlier observation, which may be
-// empty. It does nothing below feature level 7, where a scene stores no reports of costs and busy times.
+// empty.
 func TrackLoads(s *State, o *Observed, earlier Observed, elapsed time.Duration) {
-	if !s.Has(protocol.Level7) {
-		return
-	}
 	givingGroups, takingGroups, givingNodes := make(map[raft.GroupID]bool), make(map[raft.GroupID]bool), make(map[raft.NodeID]bool)
 	for _, m := range s.MovesUnderWay() {
 		// A move that stands still changes no load, and may never end.
@@ -149,9 +145,7 @@ func TrackLoads(s *State, o *Observed, earlier Observed, elapsed time.Duration) 
 		if earlier.Strains.Node(next.FormerLeader).Rest > 0 || earlier.Strains.isShedding(g.ID, g.Preferred) {
 			o.Strains.ShedAt = ClusterSizeOf(s)
 		}
-		if s.Has(protocol.Level8) {
-			next.settle(givingGroups[g.ID] || takingGroups[g.ID], elapsed)
-		}
+		next.settle(givingGroups[g.ID] || takingGroups[g.ID], elapsed)
 		// A move uses up the time that has justified it. So further moves need further time.
 		if givingGroups[g.ID] {
 			next.Over = min(next.Over, LoadSettleTime)

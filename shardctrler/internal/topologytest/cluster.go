@@ -1,9 +1,11 @@
 package topologytest
 
 import (
+	"cmp"
 	"strings"
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
@@ -12,13 +14,28 @@ import (
 type Cluster struct {
 	State *topology.State
 	Index raft.Index
+	// level is the feature level of an Init or a Register that names none.
+	level uint32
 }
 
 // NewCluster returns a cluster that is not initialised.
 func NewCluster() *Cluster { return &Cluster{State: new(topology.State)} }
 
+// NewServingCluster is like NewCluster, but the cluster will begin at protocol.Serving, as the planner needs.
+func NewServingCluster() *Cluster {
+	return &Cluster{State: new(topology.State), level: protocol.Serving}
+}
+
 // Apply applies a command, and returns its result.
 func (r *Cluster) Apply(c topology.Command) any {
+	switch command := c.(type) {
+	case topology.Init:
+		command.Level = cmp.Or(command.Level, r.level)
+		c = command
+	case topology.Register:
+		command.Highest = cmp.Or(command.Highest, r.level)
+		c = command
+	}
 	r.Index++
 	next, answers := topology.Apply(r.State, r.Index, int64(r.Index)*1000, []topology.Command{c})
 	r.State = next
@@ -39,7 +56,7 @@ func InitCommand(shards, replicas, groups uint64) topology.Init {
 func AllUp(s *topology.State) topology.Observed {
 	var o topology.Observed
 	for _, n := range s.Nodes {
-		o.Nodes = append(o.Nodes, topology.ObservedNode{ID: n.ID, Alive: true, Ready: true})
+		o.Nodes = append(o.Nodes, topology.ObservedNode{ID: n.ID, Alive: true, Ready: true, Cores: 1})
 	}
 	for _, g := range s.Groups {
 		observed := topology.ObservedGroup{ID: g.ID, Epoch: g.Epoch, Term: 1, Leader: g.Preferred}
@@ -96,10 +113,15 @@ func AutoGroups(shards uint64) topology.Init {
 	return topology.Init{Shards: shards, Replicas: 3, Groups: 4, AutoGroups: true}
 }
 
-// AfterBringUp returns a cluster of four nodes with four groups and 512 shards.
+// AfterBringUp returns a cluster of four nodes with four groups and 512 shards, at the lowest feature level.
 func AfterBringUp(t testing.TB, plan PlanFunc) *Cluster {
 	t.Helper()
-	r := NewCluster()
+	return NewCluster().BringUp(t, plan)
+}
+
+// BringUp gives a new cluster four nodes with four groups and 512 shards, and returns it.
+func (r *Cluster) BringUp(t testing.TB, plan PlanFunc) *Cluster {
+	t.Helper()
 	for _, c := range BringUpCommands(t, plan) {
 		r.Apply(c)
 	}
