@@ -4,22 +4,16 @@ import (
 	"context"
 	"fmt"
 	"regexp"
-	"slices"
 	"strings"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
-
-var errNoUsersYet = topology.Stalef("there are no users until the upgrade of the cluster is finished: run flotilla upgrade finish")
 
 // ChangeAccess creates, changes or deletes users, turns the enforcement of their rights on or off, or records the
 // restore of a backup and the rights that it has left out. It is a method of the Access service.
@@ -31,10 +25,6 @@ func (c *Controller) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAcces
 			return flotillav1.NewAccessClient(conn).ChangeAccess(ctx, r)
 		})
 	})
-	if status.Code(err) == codes.Unimplemented {
-		// The leader of the config group runs an earlier release.
-		return nil, toStatus(errNoUsersYet)
-	}
 	if err == nil && hopsOf(ctx) == 0 {
 		c.awaitRevision(ctx, answer.Revision, c.activeUsersRevision)
 	}
@@ -66,9 +56,6 @@ func accessSubject(r *flotillav1.ChangeAccessRequest) string {
 
 // accessCommand converts a request to a command. It returns nil if the request changes nothing.
 func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topology.Command, error) {
-	if !s.Has(protocol.Level3) {
-		return nil, errNoUsersYet
-	}
 	switch change := r.Change.(type) {
 	case *flotillav1.ChangeAccessRequest_SetUser:
 		name := string(change.SetUser.GetName())
@@ -79,9 +66,6 @@ func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topolo
 			return nil, topology.Invalidf("%v", err)
 		case rules == oldUser.Rules && !s.Access.Missing.Users:
 			return nil, nil
-		case !s.Has(protocol.Level7) && slices.ContainsFunc(strings.Split(rules, "\n"), access.IsLimitRule):
-			// Nodes of release 0.6.0 would take all rights from a user with such a rule.
-			return nil, topology.Stalef("%s", access.LimitLevelRefusal)
 		}
 		return topology.PutUser{Name: name, Rules: rules, BaseRevision: oldUser.Revision, RedactedRules: redactRules(rules)}, nil
 	case *flotillav1.ChangeAccessRequest_DeleteUsers:
@@ -103,9 +87,6 @@ func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topolo
 	case *flotillav1.ChangeAccessRequest_Restore:
 		return topology.NoteRestore{Description: describeRestore(change.Restore)}, nil
 	case *flotillav1.ChangeAccessRequest_MissingRights:
-		if !s.Has(protocol.Level8) {
-			return nil, topology.ErrMissingRightsNeedLevel8
-		}
 		return topology.MissingRights{Users: change.MissingRights.GetUsers(), Enforcement: change.MissingRights.GetEnforcement()}, nil
 	}
 	return nil, topology.Invalidf("the request names no change")
@@ -175,22 +156,15 @@ func redactRules(rules string) string {
 	return strings.ToValidUTF8(strings.ReplaceAll(storedPassword.ReplaceAllString(rules, "(password)"), "\n", " "), "?")
 }
 
-// withCaller wraps an order in a command that names the calling user and its host, as far as the feature level supports
-// that.
-func withCaller(ctx context.Context, s *topology.State, command topology.Command) topology.Command {
+// withCaller wraps an order in a command that names the calling user and its host.
+func withCaller(ctx context.Context, command topology.Command) topology.Command {
 	caller := access.CallerOf(ctx)
 	bounded := func(text string) string {
 		return strings.ToValidUTF8(text[:min(len(text), limits.UserNameBytesMax)], "?")
 	}
-	signed := topology.UserOrder{User: bounded(caller.Name()), Order: command}
-	init, isInit := command.(topology.Init)
-	if s.Has(protocol.Level7) || init.Level >= protocol.Level7 {
-		signed.Host = bounded(access.HostOf(caller))
-	}
-	switch {
-	case isInit && signed.Host != "":
-		return signed
-	case topology.IsOrder(command) && s.Has(protocol.Level3) && signed.User+signed.Host != "":
+	signed := topology.UserOrder{User: bounded(caller.Name()), Host: bounded(access.HostOf(caller)), Order: command}
+	_, isInit := command.(topology.Init)
+	if (isInit && signed.Host != "") || (topology.IsOrder(command) && signed.User+signed.Host != "") {
 		return signed
 	}
 	return command

@@ -12,7 +12,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -195,13 +194,10 @@ func (l *copyList) addSlowed(how, advice string, nodes []uint64) {
 }
 
 func (l *copyList) addQueued(c planner.Copy, receivedBytes int64) {
-	w := &flotillav1.QueuedCopy{Stage: flotillav1.QueuedCopy_STAGE_RUNNING, Group: uint64(c.Group), BytesTotal: uint64(c.Bytes)}
+	w := &flotillav1.QueuedCopy{Stage: flotillav1.QueuedCopy_STAGE_RUNNING, Group: uint64(c.Group), BytesTotal: uint64(c.Bytes),
+		Urgency: c.Urgency.String(), WaitingFor: planner.WaitOf(c).Show(l.names)}
 	if c.Wait != planner.Runs {
-		w.Stage, w.WaitingFor = flotillav1.QueuedCopy_STAGE_WAITING, "its turn"
-	}
-	// Below that level, the copies have no urgency, and the reason for a wait is not known.
-	if l.state.Has(protocol.Level6) {
-		w.Urgency, w.WaitingFor = c.Urgency.String(), planner.WaitOf(c).Show(l.names)
+		w.Stage = flotillav1.QueuedCopy_STAGE_WAITING
 	}
 	switch {
 	case c.Kind == planner.ShardCopy:

@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
@@ -18,7 +17,7 @@ import (
 
 // TestACopyIsListedOnce gives the list a forecast that overlaps the queue, and that is older than the state.
 func TestACopyIsListedOnce(t *testing.T) {
-	s := &topology.State{Level: protocol.Level6, Shards: []shardmap.Assignment{{Group: 2}, {Group: 2}, {Group: 3}, {Group: 2}},
+	s := &topology.State{Shards: []shardmap.Assignment{{Group: 2}, {Group: 2}, {Group: 3}, {Group: 2}},
 		Nodes:  []topology.Node{{ID: 4, Registration: topology.Registration{Name: "d"}}},
 		Groups: []topology.Group{{ID: 2, Members: []shardmap.Member{{Replica: 7, Node: 4, Learner: true}}}, {ID: 3}, {ID: 4}}}
 	outlook := planner.Outlook{Copies: []planner.Copy{

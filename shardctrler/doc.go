@@ -64,7 +64,7 @@
 //
 //   - A second Init, and an Init on a node that belongs to a cluster or finds one. If
 //     several nodes run Init at the same time, one creates the cluster: see founding.go.
-//   - A node whose name belongs to another data directory. From feature level 8 on, it takes the name
+//   - A node whose name belongs to another data directory. It takes the name
 //     when that node has been down for replace-after: see succession.go.
 //   - A data directory of another cluster, and a new node that expects another name than the cluster has.
 //   - A node whose release does not support the feature level of the cluster (package

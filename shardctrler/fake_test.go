@@ -59,7 +59,7 @@ type fakeCluster struct {
 	// refuseCopies makes the targets of moves refuse their copies.
 	refuseCopies bool
 	closed       bool
-	// heldBackGroup is a group that stays at feature level 1.
+	// heldBackGroup is a group that stays at protocol.Serving.
 	heldBackGroup raft.GroupID
 	goroutines    sync.WaitGroup
 }
@@ -191,10 +191,8 @@ func (n *fakeNode) start() {
 	server := grpc.NewServer(ctrl.ServerOptions()...)
 	flotillav1.RegisterClusterServer(server, ctrl)
 	flotillav1.RegisterFoundingServer(server, ctrl.Founding())
-	if n.highestLevel > protocol.Lowest {
-		flotillav1.RegisterUpgradesServer(server, ctrl.Upgrades())
-		flotillav1.RegisterSettingsServer(server, ctrl.Settings())
-	}
+	flotillav1.RegisterUpgradesServer(server, ctrl.Upgrades())
+	flotillav1.RegisterSettingsServer(server, ctrl.Settings())
 	f.mu.Lock()
 	// The cluster may have been closed since the method kill checked that. Nothing would then stop this node.
 	if f.closed {
@@ -763,9 +761,9 @@ func (n *fakeNode) GroupLevel(id raft.GroupID) uint32 {
 	isHeldBack := n.cluster.heldBackGroup == id
 	n.cluster.mu.Unlock()
 	if m := n.controller().Maps().Current(); m != nil && !isHeldBack {
-		return max(protocol.Lowest, m.Level)
+		return m.Level
 	}
-	return protocol.Lowest
+	return protocol.Serving
 }
 
 // TxnWaits reports one transaction that waits for the first data group. For that group itself it reports none.

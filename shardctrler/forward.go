@@ -185,7 +185,10 @@ func (c *Controller) propose(ctx context.Context, command topology.Command) (any
 	if !leads {
 		return nil, errElsewhere
 	}
-	if s := leadership.machine.State(); s.Initialised() && !s.Has(protocol.Serving) && !isAllowedBelowServing(command) {
+	switch s := leadership.machine.State(); {
+	case !s.Initialised() || s.Has(protocol.Serving):
+		command = withCaller(ctx, command)
+	case !isAllowedBelowServing(command):
 		return nil, errBelowServing
 	}
 	select {
@@ -194,7 +197,7 @@ func (c *Controller) propose(ctx context.Context, command topology.Command) (any
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	answer, err := leadership.host.Propose(ctx, topology.EncodeCommand(withCaller(ctx, leadership.machine.State(), command)))
+	answer, err := leadership.host.Propose(ctx, topology.EncodeCommand(command))
 	var notLeader *notLeaderError
 	if errors.As(err, &notLeader) || errors.Is(err, errNoReplica) {
 		return nil, errElsewhere
@@ -231,6 +234,23 @@ func (c *Controller) latestState(ctx context.Context) (*topology.State, error) {
 		return nil, errElsewhere
 	}
 	return s, nil
+}
+
+// leaderState returns the latest state if this node leads the config group.
+func (c *Controller) leaderState(ctx context.Context) (*topology.State, error) {
+	if _, leads := c.currentLeadership(); !leads {
+		return nil, errElsewhere
+	}
+	return c.latestState(ctx)
+}
+
+// servingState is like leaderState, for callers that take an order or run the planner. It fails below protocol.Serving.
+func (c *Controller) servingState(ctx context.Context) (*topology.State, error) {
+	s, err := c.leaderState(ctx)
+	if err == nil && !s.Has(protocol.Serving) {
+		return nil, errBelowServing
+	}
+	return s, err
 }
 
 // toStatus converts an error to a gRPC status, like the package-level function of that name. It also adds node

@@ -14,7 +14,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // If several nodes run Init at the same time, only one may create a cluster. So Init needs
@@ -216,7 +215,7 @@ func (c *Controller) awaitAgreement(ctx context.Context) (level uint32, silentAd
 func commonLevel(level uint32, others []foundingAnswer) uint32 {
 	for _, v := range others {
 		if v.err == nil {
-			level = min(level, max(protocol.Lowest, v.highestLevel))
+			level = min(level, v.highestLevel)
 		}
 	}
 	return level
@@ -239,7 +238,7 @@ type foundingAnswer struct {
 	// clusterID is the ID of the cluster that the node belongs to, or empty.
 	clusterID    string
 	hasObjection bool
-	// highestLevel is the node's highest feature level. It is 0 if the node runs the first release or did not respond.
+	// highestLevel is the node's highest feature level.
 	highestLevel uint32
 	// err is set if the node did not respond.
 	err error
@@ -285,9 +284,5 @@ func (c *Controller) askOne(ctx context.Context, v *foundingAnswer) {
 		return
 	}
 	answer, err := flotillav1.NewFoundingClient(conn).MayFound(ctx, &flotillav1.MayFoundRequest{RandomId: c.options.Registration.RandomID, Addr: c.options.Registration.Addr})
-	if status.Code(err) == codes.Unimplemented {
-		// The node runs an older release, which never objects.
-		return
-	}
 	v.clusterID, v.hasObjection, v.highestLevel, v.err = answer.GetClusterId(), answer.GetObjects(), answer.GetProtocol(), err
 }

@@ -9,7 +9,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/cost"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -87,28 +86,14 @@ func groupLoads(m *shardmap.Map, groups []*flotillav1.GroupStatus, reports []nod
 
 // observedLoad returns the load of a group for the planner. The argument atLeader is what the group's leader reports,
 // and may be nil. The first result is how long the leader has been measuring.
-//
-// Below feature level 5, some followers may not report their reads. Local reads, which a node serves whether or not
-// it leads, are then ignored altogether. Otherwise the groups that such a node leads would seem busier than the
-// others.
-func observedLoad(s *topology.State, atLeader *flotillav1.GroupLoad, atFollowers []*flotillav1.ShardLoad) (measured time.Duration, loads []topology.ShardLoad) {
-	followersReport := s.Has(protocol.Level5)
-	if !followersReport {
-		atFollowers = nil
-	}
+func observedLoad(atLeader *flotillav1.GroupLoad, atFollowers []*flotillav1.ShardLoad) (measured time.Duration, loads []topology.ShardLoad) {
 	followerCosts := make(map[uint64]uint64)
 	for _, w := range atFollowers {
 		followerCosts[w.GetShard()] += cost.Micros(w.GetReadsPerS(), w.GetBytesPerS(), w.GetTimedUsPerS())
 	}
 	for _, w := range sumByShard(atLeader.GetShards(), atFollowers) {
 		l := topology.ShardLoad{Shard: shardmap.ShardID(w.GetShard()), Reads: w.GetReadsPerS(), Writes: w.GetWritesPerS(), Bytes: w.GetBytesPerS()}
-		if local := min(w.GetLocalReadsPerS(), l.Reads); local > 0 && !followersReport {
-			l.Bytes -= uint64(float64(l.Bytes) * (float64(local) / float64(l.Reads+l.Writes)))
-			l.Reads -= local
-		}
-		if s.Has(protocol.Level7) {
-			l.SetCost(w.GetTimedUsPerS(), followerCosts[w.GetShard()])
-		}
+		l.SetCost(w.GetTimedUsPerS(), followerCosts[w.GetShard()])
 		loads = append(loads, l)
 	}
 	return time.Duration(max(0, atLeader.GetMeasuredMs())) * time.Millisecond, loads

@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -20,13 +19,8 @@ func TestReadsAtFollowersCount(t *testing.T) {
 		{NodeId: 1, Groups: []*flotillav1.GroupStatus{{Id: 2}}, Loads: []*flotillav1.GroupLoad{{Group: 2, Shards: atLeader}}},
 		{NodeId: 2, FollowerLoads: []*flotillav1.GroupLoad{{Group: 2, Shards: atFollowers}}},
 	}
-	// At level 4 the planner sees only the leader's 100 reads less its 40 local ones. At level 5 it sees all 100 + 300.
-	for level, want := range map[uint32]uint64{protocol.Level4: 60, protocol.Level5: 400} {
-		s := new(topology.State)
-		s.Level = level
-		if loads := observedGroups(s, reports)[0].Loads; len(loads) != 1 || loads[0].Reads != want {
-			t.Errorf("at level %d the planner sees %+v, want %d reads", level, loads, want)
-		}
+	if loads := observedGroups(reports)[0].Loads; len(loads) != 1 || loads[0].Reads != 400 {
+		t.Errorf("the planner sees %+v, want 400 reads", loads)
 	}
 	m := &shardmap.Map{Shards: slices.Repeat([]shardmap.Assignment{{Group: 2}}, 8)}
 	shown := groupLoads(m, []*flotillav1.GroupStatus{{Id: 2, LeaderNode: 1}}, []nodeResponse{{node: 1, report: reports[0]}, {node: 2, report: reports[1]}})
@@ -38,25 +32,18 @@ func TestReadsAtFollowersCount(t *testing.T) {
 	}
 }
 
-func TestThePlannerSeesTimesFromLevel7(t *testing.T) {
+func TestThePlannerSeesTimes(t *testing.T) {
 	loads := []*flotillav1.GroupLoad{{Group: 2, Shards: []*flotillav1.ShardLoad{{Shard: 7, ReadsPerS: 2, TimedUsPerS: 500}}}}
 	reports := []*flotillav1.NodeReport{
 		{NodeId: 1, Cores: 2, Groups: []*flotillav1.GroupStatus{{Id: 2}}, Loads: loads, Vitals: &flotillav1.Vitals{BusyCores: 0.5}},
 		{NodeId: 2, FollowerLoads: loads},
 	}
-	for _, level := range []uint32{protocol.Level6, protocol.Level7} {
-		s := new(topology.State)
-		s.Level = level
-		o := topology.Observed{Nodes: []topology.ObservedNode{{ID: 1}}, Groups: observedGroups(s, reports)}
-		new(capacities).addTo(s, reports, &o)
-		load, node := topology.ShardLoad{Shard: 7, Reads: 4}, topology.ObservedNode{ID: 1, Cores: 2, MovesMax: planner.MovesPerNodeMax}
-		if level == protocol.Level7 {
-			load.SetCost(1000, 520)
-			node.BusyMillicores = 500
-		}
-		if o.Groups[0].Loads[0] != load || !reflect.DeepEqual(o.Nodes[0], node) {
-			t.Errorf("at level %d the planner sees %+v, want %+v and %+v", level, o, load, node)
-		}
+	o := topology.Observed{Nodes: []topology.ObservedNode{{ID: 1}}, Groups: observedGroups(reports)}
+	new(capacities).addTo(new(topology.State), reports, &o)
+	load, node := topology.ShardLoad{Shard: 7, Reads: 4}, topology.ObservedNode{ID: 1, Cores: 2, MovesMax: planner.MovesPerNodeMax, BusyMillicores: 500}
+	load.SetCost(1000, 520)
+	if o.Groups[0].Loads[0] != load || !reflect.DeepEqual(o.Nodes[0], node) {
+		t.Errorf("the planner sees %+v, want %+v and %+v", o, load, node)
 	}
 }
 
@@ -72,7 +59,6 @@ func TestThreeNodesShareTwoCores(t *testing.T) {
 		"one dead": {busy: [3]float32{0.5, 0.5, 0.25}, dead: 3, want: [3]uint64{1000, 1000, 666}},
 	} {
 		s, o := new(topology.State), new(topology.Observed)
-		s.Level = protocol.Level7
 		s.Nodes = make([]topology.Node, 3)
 		var reports []*flotillav1.NodeReport
 		for i, busy := range test.busy {

@@ -4,13 +4,12 @@ import (
 	"google.golang.org/grpc/codes"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// maintenanceFromWire converts and checks the order. The check also keeps it out of the log below feature level 7.
+// maintenanceFromWire converts and checks the order.
 // If only the reports object, as during an election, the code Aborted tells the caller that a new order may soon succeed.
 func maintenanceFromWire(s *topology.State, observed topology.Observed, r *flotillav1.MaintainNode) (topology.Command, error) {
 	command := topology.MaintainNode{Node: raft.NodeID(r.GetNode()), For: holdTime(r.GetForMs()), End: r.GetEnd()}
@@ -24,9 +23,6 @@ func maintenanceFromWire(s *topology.State, observed topology.Observed, r *floti
 }
 
 func maintenancesToWire(s *topology.State) *flotillav1.Maintenances {
-	if !s.Has(protocol.Level7) {
-		return nil
-	}
 	return &flotillav1.Maintenances{Revision: uint64(s.Revision), UntilMs: topology.MaintenanceEnds(s)}
 }
 

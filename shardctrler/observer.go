@@ -33,7 +33,7 @@ type cachedStatus struct {
 
 // nodeGroups holds the groups that a node has reported as their leader.
 type nodeGroups struct {
-	// revision is the revision of the node's last report, or 0 if the node does not support revisions.
+	// revision is the revision of the node's last report.
 	revision uint64
 	groups   map[uint64]*flotillav1.GroupStatus
 	ids      []uint64

@@ -82,9 +82,8 @@ func TestObserverSeesTheSame(t *testing.T) {
 	})
 }
 
-// An Observer handles both kinds of report. Nodes that do not support revisions report all their groups each time, and
-// newer nodes report only changes.
-func TestObserverOfMixedReleases(t *testing.T) {
+// A node reports either all its groups, or only the changes.
+func TestObserverOfFullAndPartialReports(t *testing.T) {
 	status := func(id uint64, term int64) *flotillav1.GroupStatus {
 		return &flotillav1.GroupStatus{Id: id, Term: term}
 	}
@@ -96,9 +95,8 @@ func TestObserverOfMixedReleases(t *testing.T) {
 		want []uint64
 	}{
 		{"changes to a report that the observer never had", &flotillav1.NodeReport{Partial: true, Revision: 7, Groups: []*flotillav1.GroupStatus{status(2, 1)}, Left: []uint64{3}}, []uint64{2}},
-		{"all groups", &flotillav1.NodeReport{Groups: []*flotillav1.GroupStatus{status(2, 1), status(3, 1)}}, []uint64{2, 3}},
-		{"all groups again", &flotillav1.NodeReport{Groups: []*flotillav1.GroupStatus{status(3, 1), status(4, 1)}}, []uint64{3, 4}},
-		{"all groups of a newer release", &flotillav1.NodeReport{Revision: 9, Groups: []*flotillav1.GroupStatus{status(4, 1), status(5, 1)}}, []uint64{4, 5}},
+		{"all groups", &flotillav1.NodeReport{Revision: 8, Groups: []*flotillav1.GroupStatus{status(2, 1), status(3, 1)}}, []uint64{2, 3}},
+		{"all groups again", &flotillav1.NodeReport{Revision: 9, Groups: []*flotillav1.GroupStatus{status(4, 1), status(5, 1)}}, []uint64{4, 5}},
 		{"changes", &flotillav1.NodeReport{Revision: 11, Partial: true, Groups: []*flotillav1.GroupStatus{status(6, 1)}, Left: []uint64{4}}, []uint64{5, 6}},
 	} {
 		n.record(step.report, make(map[uint64]bool))

@@ -13,7 +13,7 @@ import (
 // order and then asks for the status expects to see the order. So the leader names a revision of the map that has the
 // order, and the node that the operator has called responds only when its map has that revision, or after a short time.
 
-// revisionTrailer is the gRPC trailer with that revision, as a decimal number. Releases before 0.6.0 do not send it.
+// revisionTrailer is the gRPC trailer with that revision, as a decimal number.
 const revisionTrailer = "flotilla-map-revision"
 
 // orderRevision is the revision of the map that another node has named in its response to an order.

@@ -7,7 +7,6 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/orders"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
@@ -103,15 +102,11 @@ func (c *Controller) decideOrder(ctx context.Context, o order) (topology.Outcome
 			return topology.Outcome{}, nil, err
 		}
 	}
-	s, err := c.latestState(ctx)
+	s, err := c.servingState(ctx)
 	if err != nil {
 		return topology.Outcome{}, nil, err
 	}
-	decideFunc := c.decideOnce
-	if !s.Has(protocol.Level4) {
-		decideFunc = c.decideWithoutReceipt
-	}
-	outcome, err := decideFunc(ctx, s, o)
+	outcome, err := c.decideOnce(ctx, s, o)
 	if errors.As(err, &overtaken) {
 		err = orders.OvertakenError(overtaken.Latest)
 	}
@@ -141,7 +136,10 @@ func (c *Controller) decideOnce(ctx context.Context, s *topology.State, o order)
 	command, refusal := o.command(s)
 	switch {
 	case refusal == nil:
-		once.Order, once.Note = withCaller(ctx, s, command), o.makeNote()
+		once.Order = withCaller(ctx, command)
+		if o.note != nil {
+			once.Note = o.note()
+		}
 	case isFinal(refusal):
 		once.Refused = true
 	default:
@@ -152,31 +150,4 @@ func (c *Controller) decideOnce(ctx context.Context, s *topology.State, o order)
 		err = refusal
 	}
 	return topology.OutcomeOf(answer), err
-}
-
-// decideWithoutReceipt replaces decideOnce below feature level 4, where the config group keeps no receipts (stored
-// outcomes of orders).
-func (c *Controller) decideWithoutReceipt(ctx context.Context, s *topology.State, o order) (topology.Outcome, error) {
-	for {
-		command, err := o.command(s)
-		var answer any
-		if err == nil && command != nil {
-			answer, err = c.propose(ctx, command)
-		}
-		if !errors.Is(err, topology.ErrUserChanged) {
-			outcome := topology.OutcomeOf(answer)
-			outcome.Note = o.makeNote()
-			return outcome, err
-		}
-		if s, err = c.latestState(ctx); err != nil {
-			return topology.Outcome{}, err
-		}
-	}
-}
-
-func (o order) makeNote() []byte {
-	if o.note == nil {
-		return nil
-	}
-	return o.note()
 }

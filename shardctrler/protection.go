@@ -137,7 +137,7 @@ type seenCertificate struct {
 	latest *flotillav1.SeenClient
 	// usesGRPC and usesRedis say at which ports it was seen.
 	usesGRPC, usesRedis bool
-	// isServer is false if only an earlier release has seen it.
+	// isServer is false if only nodes of release 0.8.0 have seen it.
 	isServer    bool
 	hasNodeName bool
 	// wasDeleted is true if it had a user until deletedAt, in Unix milliseconds.

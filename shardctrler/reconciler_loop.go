@@ -11,6 +11,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/waits"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
@@ -152,6 +153,13 @@ func (l *reconcilerLoop) reconcile(ctx context.Context, state *topology.State, c
 	now := time.Now()
 	if l.awaitsFirstNodes(now, state) {
 		return configPollEvery
+	}
+	if !state.Has(protocol.Serving) {
+		in, _, _ := l.input(now, state, configStatus)
+		if l.propose(ctx, l.reconciler.Turn(in).Commands) {
+			return 0
+		}
+		return turnEvery
 	}
 	l.askReports(ctx, now, state)
 	l.completeUpgrade(ctx, now, state)

@@ -41,7 +41,7 @@ func (r *Reconciler) observe(in TurnInput) topology.Observed {
 		}
 		o.Nodes = append(o.Nodes, observed)
 	}
-	others := slices.DeleteFunc(observedGroups(in.State, in.Reports), func(g topology.ObservedGroup) bool { return g.ID == raft.ConfigGroup })
+	others := slices.DeleteFunc(observedGroups(in.Reports), func(g topology.ObservedGroup) bool { return g.ID == raft.ConfigGroup })
 	o.Groups = slices.Insert(others, 0, topology.ObservedGroup{ID: raft.ConfigGroup, Leader: in.Config.Leader.Node, Term: in.Config.Term,
 		Epoch: in.Config.Membership.Epoch, Joint: in.Config.isChanging(), Members: observedMembers(in.Config)})
 	for i := range o.Groups {
@@ -97,7 +97,7 @@ func (r *Reconciler) ledSince(now time.Time, g *topology.ObservedGroup) time.Tim
 
 // observedGroups returns the reported groups, sorted by ID. If several leaders report a group, the highest term
 // wins.
-func observedGroups(s *topology.State, reports []*flotillav1.NodeReport) []topology.ObservedGroup {
+func observedGroups(reports []*flotillav1.NodeReport) []topology.ObservedGroup {
 	atFollowers := followerLoads(reports)
 	var groups []topology.ObservedGroup
 	for _, report := range reports {
@@ -108,7 +108,7 @@ func observedGroups(s *topology.State, reports []*flotillav1.NodeReport) []topol
 		}
 		for _, g := range report.GetGroups() {
 			observed := observedGroup(g)
-			observed.Measured, observed.Loads = observedLoad(s, loads[g.Id], atFollowers[g.Id])
+			observed.Measured, observed.Loads = observedLoad(loads[g.Id], atFollowers[g.Id])
 			groups = append(groups, observed)
 		}
 	}

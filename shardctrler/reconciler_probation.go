@@ -5,7 +5,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -13,9 +12,6 @@ import (
 
 // probationCommands returns the commands that record the new failures of nodes, and end the probations whose time is up.
 func probationCommands(in TurnInput) []topology.Command {
-	if !in.State.Has(protocol.Level5) {
-		return nil
-	}
 	commands := in.State.ExpiredProbations(in.Now)
 	for _, report := range in.Reports {
 		var reported []topology.Failure
@@ -52,7 +48,7 @@ func (r *Reconciler) absenceCommands(in TurnInput) (commands []topology.Command)
 		case i >= 0 && n.State != shardmap.NodeDown:
 			delete(r.silentSince, n.ID)
 			uptime := time.Duration(in.Reports[i].GetUptimeMs()) * time.Millisecond
-			if in.State.Has(protocol.Level5) && uptime > in.Now.Sub(silentSince)+absenceMargin {
+			if uptime > in.Now.Sub(silentSince)+absenceMargin {
 				commands = append(commands, topology.ReportAbsence{Node: n.ID})
 			}
 		}

@@ -5,9 +5,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
-	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
 func TestProbationCommands(t *testing.T) {
@@ -24,10 +21,7 @@ func TestProbationCommands(t *testing.T) {
 			r.apply(t, c)
 		}
 	}
-	r.apply(t, topology.RaiseLevel{Level: protocol.Level4, Nodes: []raft.NodeID{1, 2, 3}})
-	expect("while nodes of 0.4.0 may run", 0, 0)
-	r.apply(t, topology.RaiseLevel{Level: protocol.Level5, Nodes: []raft.NodeID{1, 2, 3}})
-	expect("after the upgrade", 0, 1)
+	expect("after the failures", 0, 1)
 	expect("during the probation", 14*time.Minute, 0)
 	expect("at its end", 15*time.Minute, 1)
 	expect("afterwards", 15*time.Minute, 0)

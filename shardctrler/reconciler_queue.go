@@ -5,7 +5,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -63,10 +62,6 @@ func assumedLastHeard(s *topology.State, n topology.Node, now time.Time) time.Ti
 	if n.State != shardmap.NodeDown {
 		return now
 	}
-	isOutage := s.TooManyDown()
-	if !isOutage && !s.Has(protocol.Level6) {
-		return now
-	}
 	isBeingReplaced := slices.ContainsFunc(s.Groups, func(g topology.Group) bool {
 		return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == n.ID && !m.Learner }) &&
 			slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Learner })
@@ -77,7 +72,7 @@ func assumedLastHeard(s *topology.State, n topology.Node, now time.Time) time.Ti
 		// turn late.
 		silence += turnEvery + time.Duration(max(0, s.Time-n.Since))*time.Millisecond
 	}
-	if isOutage {
+	if s.TooManyDown() {
 		recorded := topology.DownAfter + now.Sub(time.UnixMilli(n.Since))
 		silence = max(silence, min(recorded, s.Policy.OutageWait()-topology.ReplaceAfter(s.Policy)))
 	}

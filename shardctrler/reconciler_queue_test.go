@@ -6,7 +6,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -15,7 +14,6 @@ import (
 
 func TestANewLeaderContinuesRepairs(t *testing.T) {
 	r := settledCluster(t)
-	r.apply(t, topology.RaiseLevel{Level: protocol.Level6, Nodes: []raft.NodeID{1, 2, 3, 4}})
 	r.apply(t, topology.Commit{Operations: []topology.Operation{{Body: topology.SetNodeState{Node: 4, State: shardmap.NodeDown}}}})
 	// Each index is a second, so the node has now been down for longer than replace-after.
 	r.index += 600
@@ -24,9 +22,6 @@ func TestANewLeaderContinuesRepairs(t *testing.T) {
 	firstPlanOfATerm := func() ([]planner.Copy, []topology.Operation) {
 		in := r.input(NewReconciler(), time.Unix(1, 0), allUp(r.state))
 		in.Alive = func(id raft.NodeID) bool { return id != 4 }
-		for _, report := range in.Reports {
-			report.Cores = 1
-		}
 		o := NewReconciler().observe(in)
 		return planner.Queue(r.state, o), planner.Plan(r.state, o)
 	}
@@ -36,9 +31,6 @@ func TestANewLeaderContinuesRepairs(t *testing.T) {
 	}
 
 	lost := allUp(r.state)
-	for i := range lost.Nodes {
-		lost.Nodes[i].Cores = 1
-	}
 	lost.Nodes[3] = topology.ObservedNode{ID: 4, Silent: time.Hour}
 	r.apply(t, topology.Commit{Operations: planner.Plan(r.state, lost)})
 	queue, _ := firstPlanOfATerm()
@@ -77,7 +69,6 @@ func TestOnlyMovesThatHaveCopiedAreObserved(t *testing.T) {
 
 func TestAPauseKeepsItsLengthWhenTheClocksAreSetBack(t *testing.T) {
 	r := settledCluster(t)
-	r.apply(t, topology.RaiseLevel{Level: protocol.Level6, Nodes: []raft.NodeID{1, 2, 3, 4}})
 	// Each index is a second, so the pause is ordered while the clocks are an hour ahead.
 	r.index += 3600
 	r.apply(t, topology.PauseMoves{For: time.Minute})

@@ -8,7 +8,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/flow/pace"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -52,10 +51,7 @@ func (c *capacities) addTo(s *topology.State, reports []*flotillav1.NodeReport, 
 			host := hosts[n.ID]
 			n.Cores, n.Disk = max(1, h.cores/max(1, host.nodes)), h.disk
 			n.Millicores, n.MovesMax = h.millicores, h.movesMax
-			if s.Has(protocol.Level7) {
-				n.BusyMillicores = h.busyMillicores
-				n.HostShareMillicores = host.shareOf(h)
-			}
+			n.BusyMillicores, n.HostShareMillicores = h.busyMillicores, host.shareOf(h)
 		}
 	}
 	sizes := make(map[raft.GroupID]topology.GroupSize, len(o.Groups))

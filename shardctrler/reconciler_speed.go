@@ -5,7 +5,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -41,9 +40,6 @@ func (c *linkCache) get(reports []*flotillav1.NodeReport) *planner.Links {
 
 // speedCommands returns the commands that record new verdicts on the speed of nodes, and completes the observation.
 func (r *Reconciler) speedCommands(in TurnInput, o *topology.Observed) (commands []topology.Command) {
-	if !in.State.Has(protocol.Level7) {
-		return nil
-	}
 	for _, verdict := range r.speeds.Review(in.Now, in.State, r.links.get(in.Reports), o) {
 		commands = append(commands, verdict)
 	}

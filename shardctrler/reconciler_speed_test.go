@@ -4,7 +4,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
@@ -15,7 +14,6 @@ func TestALeaderThatMustHandOverIsHeldBriefly(t *testing.T) {
 		topology.MaintainNode{Node: 2, For: time.Hour}:   transferHold,
 	} {
 		run, r, now := settledCluster(t), NewReconciler(), time.Unix(1_000, 0)
-		run.state.Level = protocol.Level7
 		run.apply(t, cause)
 		run.turn(r, now.Add(-newLeaderGrace), allUp(run.state))
 		r.holdLeader(now, topology.Operation{Body: topology.TransferLeader{Group: 1, To: 3}})
@@ -31,10 +29,6 @@ func TestALeaderThatMustHandOverIsHeldBriefly(t *testing.T) {
 func TestLinksAreBuiltOnlyForNewReports(t *testing.T) {
 	run, r := settledCluster(t), NewReconciler()
 	in := run.input(r, time.Unix(1_000, 0), allUp(run.state))
-	if r.Turn(in); r.links.links != nil {
-		t.Error("links were built below feature level 7")
-	}
-	run.state.Level = protocol.Level7
 	r.Turn(in)
 	first := r.links.links
 	if r.Turn(in); r.links.links != first {

@@ -43,7 +43,7 @@ func (r *testCluster) input(reconciler *Reconciler, now time.Time, observed topo
 		reconciler.heardAt[n.ID] = now.Add(-aliveFor)
 	}
 	for _, n := range observed.Nodes {
-		in.Reports = append(in.Reports, &flotillav1.NodeReport{NodeId: uint64(n.ID), Ready: n.Ready})
+		in.Reports = append(in.Reports, &flotillav1.NodeReport{NodeId: uint64(n.ID), Ready: n.Ready, Cores: uint32(n.Cores)})
 	}
 	for _, g := range observed.Groups {
 		st := GroupStatus{Group: g.ID, Leader: raft.Member{Node: g.Leader}, Term: g.Term, Unsettled: g.Joint,

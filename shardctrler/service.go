@@ -69,10 +69,7 @@ func (c *Controller) createCluster(ctx context.Context, r *flotillav1.InitReques
 	if err != nil {
 		return nil, err
 	}
-	command.ClusterID, command.Level = id.ClusterID, c.options.Levels.Prepared()
-	if command.Level >= protocol.Level6 {
-		command.ClusterName = name
-	}
+	command.ClusterID, command.ClusterName, command.Level = id.ClusterID, name, c.options.Levels.Prepared()
 	// Other nodes may already know the cluster, so Init must complete even if the call is cancelled.
 	ctx = context.WithoutCancel(ctx)
 	_, err = forwardTo(ctx, c, func(ctx context.Context) (any, error) { return c.propose(ctx, command) },
@@ -83,14 +80,8 @@ func (c *Controller) createCluster(ctx context.Context, r *flotillav1.InitReques
 	c.logger.Info("cluster created", "cluster", id.ClusterID, "shards", command.Shards, "hash", command.Hash, "replicas", r.Replicas, "groups", r.Groups,
 		"feature_level", command.Level)
 	var lasting []string
-	if r.AutoGroups && command.Level < protocol.Level4 {
-		lasting = append(lasting, "the number of groups is fixed, because a node has an earlier release")
-	}
 	if len(silentAddrs) > 0 {
 		lasting = append(lasting, "no node answered at the addresses to join ("+strings.Join(silentAddrs, ", ")+"): if they belong to a cluster, this is a second one")
-	}
-	if name != command.ClusterName {
-		lasting = append(lasting, "the cluster has no name, because a node has an earlier release")
 	}
 	if rightsWarning != "" && command.Level >= protocol.Level9 {
 		lasting = append(lasting, rightsWarning)
@@ -204,9 +195,7 @@ func (c *Controller) registerHere(ctx context.Context, command topology.Register
 		// The config group was recovered, and still has its old cluster ID.
 		return nil, errElsewhere
 	}
-	if s.Has(protocol.Level2) {
-		command.Highest = protocol.ReportedRange(r.Protocol, r.OldestProtocol).Current
-	}
+	command.Highest = protocol.ReportedRange(r.Protocol, r.OldestProtocol).Current
 	now := time.Now()
 	changes, refusal := topology.TryRegister(s, command, now.UnixMilli())
 	if n, known, err := s.CheckRegister(command); err == nil && known {
@@ -284,8 +273,7 @@ func checkKnowsHash(m *shardmap.Map, callerKnowsAnyHash bool) error {
 	if m.Hash == shardmap.XXHash || callerKnowsAnyHash {
 		return nil
 	}
-	return status.Errorf(codes.FailedPrecondition, "this cluster was created with --hash %v, which needs a Go client or command of release 0.6.0 or later; "+
-		"other gRPC clients must set any_hash", m.Hash)
+	return status.Errorf(codes.FailedPrecondition, "this cluster was created with --hash %v: a gRPC client must compute shards with that hash, and set any_hash", m.Hash)
 }
 
 // WatchMap sends this node's map if its revision is higher than the requested one, and then each newer map. If the

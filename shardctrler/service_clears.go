@@ -8,7 +8,6 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearlog"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearwire"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
@@ -19,8 +18,6 @@ type clearsServer struct {
 	flotillav1.UnimplementedClearsServer
 	controller *Controller
 }
-
-var errNoClearsYet = topology.Stalef("events for clears need feature level 7: upgrade all nodes, and run flotilla upgrade finish")
 
 // RecordClears implements the Clears service.
 func (s clearsServer) RecordClears(ctx context.Context, r *flotillav1.RecordClearsRequest) (*flotillav1.RecordClearsResponse, error) {
@@ -35,10 +32,7 @@ func (s clearsServer) RecordClears(ctx context.Context, r *flotillav1.RecordClea
 		}
 		command, state := topology.RecordClears{Clears: clearwire.Decode(r)}, lead.machine.State()
 		var err error
-		switch {
-		case !state.Has(protocol.Level7):
-			err = errNoClearsYet
-		case command.Changes(state): // Many nodes report the same clear.
+		if command.Changes(state) { // Many nodes report the same clear.
 			_, err = c.propose(ctx, command)
 		}
 		return new(flotillav1.RecordClearsResponse), err

@@ -6,7 +6,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -14,7 +13,6 @@ import (
 
 // goalFromWire converts a request to an order that states a goal. It returns nil if the request has no such order.
 func goalFromWire(s *topology.State, r *flotillav1.ChangeClusterRequest) (topology.Command, error) {
-	var command topology.Command
 	switch change := r.Change.(type) {
 	case *flotillav1.ChangeClusterRequest_MoveShards:
 		var order topology.MoveShards
@@ -26,26 +24,21 @@ func goalFromWire(s *topology.State, r *flotillav1.ChangeClusterRequest) (topolo
 		if len(order.Shards) > shardmap.ShardsMax {
 			return nil, topology.Invalidf("%d shards: want at most %d", len(order.Shards), shardmap.ShardsMax)
 		}
-		command = order
+		return order, nil
 	case *flotillav1.ChangeClusterRequest_DrainNodes:
 		nodes := convertIDs[raft.NodeID](change.DrainNodes.GetNodes())
 		slices.Sort(nodes)
 		if nodes = slices.Compact(nodes); len(nodes) > len(s.Nodes) {
 			return nil, topology.Invalidf("the order names %s, and the cluster has %d", phrase.Count(len(nodes), "node"), len(s.Nodes))
 		}
-		command = topology.DrainNodes{Nodes: nodes, Back: change.DrainNodes.GetBack()}
+		return topology.DrainNodes{Nodes: nodes, Back: change.DrainNodes.GetBack()}, nil
 	case *flotillav1.ChangeClusterRequest_MoveReplica:
 		move := change.MoveReplica
-		command = topology.MoveReplica{Group: raft.GroupID(move.GetGroup()), From: raft.NodeID(move.GetFromNode()), To: raft.NodeID(move.GetToNode())}
+		return topology.MoveReplica{Group: raft.GroupID(move.GetGroup()), From: raft.NodeID(move.GetFromNode()), To: raft.NodeID(move.GetToNode())}, nil
 	case *flotillav1.ChangeClusterRequest_UnpinReplicas:
-		command = topology.UnpinReplicas{Group: raft.GroupID(change.UnpinReplicas)}
-	default:
-		return nil, nil
+		return topology.UnpinReplicas{Group: raft.GroupID(change.UnpinReplicas)}, nil
 	}
-	if !s.Has(protocol.Level6) {
-		return nil, topology.ErrGoalsNeedLevel6 // Nodes of earlier releases would halt on the command.
-	}
-	return command, nil
+	return nil, nil
 }
 
 func pinsToWire(s *topology.State, config topology.Config) *flotillav1.Pins {

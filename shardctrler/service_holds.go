@@ -7,11 +7,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/mapcodec"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -41,17 +38,14 @@ func (s holdsServer) CancelAllMoves(ctx context.Context, r *flotillav1.CancelAll
 func (s holdsServer) GetHolds(ctx context.Context, r *flotillav1.GetHoldsRequest) (*flotillav1.HoldsResponse, error) {
 	c := s.controller
 	local := func(ctx context.Context) (*flotillav1.HoldsResponse, error) {
-		if _, leads := c.currentLeadership(); !leads {
-			return nil, errElsewhere
-		}
-		state, err := c.latestState(ctx)
+		state, err := c.servingState(ctx)
 		if err != nil {
 			return nil, err
 		}
 		reports := receivedReports(c.collect(ctx, c.liveNodes(state), new(flotillav1.GetNodeReportRequest)))
 		return describeHolds(state, planner.Queue(state, c.observeReports(state, reports)), reports), nil
 	}
-	return explainOldLeader(forwardTo(ctx, c, local, remoteHolds(flotillav1.HoldsClient.GetHolds, r)))
+	return forwardTo(ctx, c, local, remoteHolds(flotillav1.HoldsClient.GetHolds, r))
 }
 
 // holdsCall makes a call of the Holds service at another node.
@@ -65,28 +59,14 @@ func remoteHolds[Q any](method func(flotillav1.HoldsClient, context.Context, Q, 
 
 // order has the leader of the config group decide an order.
 func (s holdsServer) order(ctx context.Context, command topology.Command, remote holdsCall) (*flotillav1.HoldsResponse, error) {
-	checkLevel := func(state *topology.State) (topology.Command, error) {
-		if !state.Has(protocol.Level6) {
-			return nil, topology.ErrNoHoldsYet
-		}
-		return command, nil
-	}
 	local := func(ctx context.Context) (*flotillav1.HoldsResponse, error) {
-		_, state, err := s.controller.decideOrder(ctx, order{subject: subjectLayout, command: checkLevel})
+		_, state, err := s.controller.decideOrder(ctx, plainOrder(subjectLayout, command))
 		if err != nil {
 			return nil, err
 		}
 		return describeHolds(state, nil /* queue */, nil /* reports */), nil
 	}
-	return explainOldLeader(forwardOrderTo(ctx, s.controller, local, remote))
-}
-
-// explainOldLeader replaces the error of a leader that runs a release without the Holds service.
-func explainOldLeader(response *flotillav1.HoldsResponse, err error) (*flotillav1.HoldsResponse, error) {
-	if status.Code(err) == codes.Unimplemented {
-		return nil, toStatus(topology.ErrNoHoldsYet)
-	}
-	return response, err
+	return forwardOrderTo(ctx, s.controller, local, remote)
 }
 
 // holdTime converts milliseconds without overflow. The state machine checks the range.

@@ -2,7 +2,6 @@ package shardctrler
 
 import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -19,14 +18,11 @@ func planRemake(s *topology.State, r *flotillav1.RemakeShards) (topology.RemakeP
 
 // remakeCommand returns the command that remakes the lost shards of a selection.
 func remakeCommand(s *topology.State, r *flotillav1.RemakeShards) (topology.Command, error) {
-	if !s.Has(protocol.Level6) {
-		return nil, topology.ErrRemakeOneByOne // Nodes of earlier releases would halt on the command.
-	}
 	plan, err := planRemake(s, r)
 	return topology.RemakeShards{Shards: plan.Lost}, err
 }
 
-// dryRunRemake checks a selection, and says which of its shards are lost. It works at every feature level.
+// dryRunRemake checks a selection, and says which of its shards are lost.
 func dryRunRemake(s *topology.State, r *flotillav1.RemakeShards) (*flotillav1.ChangeClusterResponse, error) {
 	plan, err := planRemake(s, r)
 	if err != nil {
@@ -34,7 +30,6 @@ func dryRunRemake(s *topology.State, r *flotillav1.RemakeShards) (*flotillav1.Ch
 	}
 	return &flotillav1.ChangeClusterResponse{Remake: &flotillav1.RemakePlan{
 		Lost: convertIDs[uint64](plan.Lost), Pending: convertIDs[uint64](plan.Pending), Remade: convertIDs[uint64](plan.Remade),
-		OneByOne: !s.Has(protocol.Level6),
 	}}, nil
 }
 

@@ -7,7 +7,6 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -40,7 +39,7 @@ func (c *Controller) ChangeCluster(ctx context.Context, r *flotillav1.ChangeClus
 // dryRunChange predicts the effect of a change. It runs on the leader of the config group.
 func (c *Controller) dryRunChange(ctx context.Context, r *flotillav1.ChangeClusterRequest) (
 	*flotillav1.ChangeClusterResponse, error) {
-	s, err := c.leaderState(ctx)
+	s, err := c.servingState(ctx)
 	if err == nil {
 		s, err = c.recordSilent(ctx, s)
 	}
@@ -130,9 +129,6 @@ func changeFromWire(s *topology.State, observed topology.Observed, r *flotillav1
 	case *flotillav1.ChangeClusterRequest_RemakeShards:
 		return remakeCommand(s, change.RemakeShards)
 	case *flotillav1.ChangeClusterRequest_FinishMove:
-		if !s.Has(protocol.Level5) {
-			return nil, topology.Stalef("this needs feature level %d: run flotilla upgrade finish", protocol.Level5)
-		}
 		return topology.FinishMove{Move: topology.OperationID(change.FinishMove)}, nil
 	case *flotillav1.ChangeClusterRequest_MoveShard:
 		return orderFromWire(change.MoveShard), nil
@@ -187,10 +183,7 @@ func foresightToWire(f planner.Foresight, namer phrase.Names) *flotillav1.Foresi
 // Explain says why a shard, a group or a node is placed as it is, or why the planner made a decision.
 func (c *Controller) Explain(ctx context.Context, r *flotillav1.ExplainRequest) (*flotillav1.Explanation, error) {
 	return forward(ctx, c, flotillav1.ClusterClient.Explain, r, func(ctx context.Context) (*flotillav1.Explanation, error) {
-		if _, leads := c.currentLeadership(); !leads {
-			return nil, errElsewhere
-		}
-		s, err := c.latestState(ctx)
+		s, err := c.servingState(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -232,7 +225,7 @@ func (c *Controller) observeCluster(ctx context.Context, s *topology.State) topo
 // observeReports builds an observation from the given reports.
 func (c *Controller) observeReports(s *topology.State, reports []*flotillav1.NodeReport) topology.Observed {
 	o := c.observeLiveness(s)
-	o.Groups = observedGroups(s, reports)
+	o.Groups = observedGroups(reports)
 	new(planner.SpeedWatch).Review(time.Now(), s, observedLinks(reports), &o)
 	o.ZonesArriving = s.ZonesArriving(time.Now())
 	o.Ending = endingMoves(s, reports, nil)

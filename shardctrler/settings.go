@@ -9,8 +9,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
@@ -155,11 +153,6 @@ func parseSetting(r *flotillav1.SetSettingRequest) (topology.Set, error) {
 func settingsToWire(state *topology.State) *flotillav1.ClusterSettings {
 	w := new(flotillav1.ClusterSettings)
 	for _, s := range allSettings() {
-		// Below level 4 no setting can be changed, but the settings of that level have values.
-		later := []string{topology.SettingVerifyEvery, topology.SettingClusterName, topology.SettingKeyspaceEvents, topology.SettingCopyMinRate}
-		if slices.Contains(later, s.name) && state.CheckSettingLevel(s.name) != nil {
-			continue
-		}
 		w.Settings = append(w.Settings, &flotillav1.Setting{Name: s.name, Value: state.Policy.Setting(s.name), Meaning: s.meaning})
 	}
 	return w
@@ -175,7 +168,7 @@ type settingsServer struct {
 func (c *Controller) Settings() flotillav1.SettingsServer { return settingsServer{controller: c} }
 
 func (s settingsServer) GetSettings(ctx context.Context, r *flotillav1.GetSettingsRequest) (*flotillav1.ClusterSettings, error) {
-	answer, err := forwardTo(ctx, s.controller, func(ctx context.Context) (*flotillav1.ClusterSettings, error) {
+	return forwardTo(ctx, s.controller, func(ctx context.Context) (*flotillav1.ClusterSettings, error) {
 		state, err := s.controller.latestState(ctx)
 		if err != nil {
 			return nil, err
@@ -184,10 +177,6 @@ func (s settingsServer) GetSettings(ctx context.Context, r *flotillav1.GetSettin
 	}, func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.ClusterSettings, error) {
 		return flotillav1.NewSettingsClient(conn).GetSettings(ctx, r)
 	})
-	if status.Code(err) == codes.Unimplemented {
-		return nil, toStatus(topology.Stalef("the settings are on a node of an earlier release: upgrade all nodes first"))
-	}
-	return answer, err
 }
 
 func (s settingsServer) SetSetting(ctx context.Context, r *flotillav1.SetSettingRequest) (*flotillav1.ClusterSettings, error) {
@@ -195,24 +184,16 @@ func (s settingsServer) SetSetting(ctx context.Context, r *flotillav1.SetSetting
 	if err != nil {
 		return nil, toStatus(err)
 	}
-	answer, err := forwardOrderTo(ctx, s.controller, func(ctx context.Context) (*flotillav1.ClusterSettings, error) {
+	return forwardOrderTo(ctx, s.controller, func(ctx context.Context) (*flotillav1.ClusterSettings, error) {
 		return s.controller.set(ctx, command)
 	}, func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.ClusterSettings, error) {
 		return flotillav1.NewSettingsClient(conn).SetSetting(ctx, r)
 	})
-	if status.Code(err) == codes.Unimplemented {
-		// The leader of the config group runs an earlier release.
-		return nil, toStatus(topology.ErrNoSettingsYet)
-	}
-	return answer, err
 }
 
 // set changes a setting at the leader.
 func (c *Controller) set(ctx context.Context, command topology.Set) (*flotillav1.ClusterSettings, error) {
 	buildCommand := func(s *topology.State) (topology.Command, error) {
-		if err := s.CheckSettingLevel(command.Name); err != nil {
-			return nil, err
-		}
 		if command.Name != topology.SettingReplicas {
 			return command, nil
 		}

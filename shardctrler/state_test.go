@@ -3,6 +3,7 @@ package shardctrler
 import (
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -37,9 +38,9 @@ func newTestCluster(t testing.TB, nodes, shards, replicas, groups int) *testClus
 		name := string(rune('a' + i))
 		return topology.Registration{RandomID: "random-" + name, Name: name, Addr: name + ":7000"}
 	}
-	r.apply(t, topology.Init{ClusterID: "cluster", Shards: uint64(shards), Replicas: uint64(replicas), Groups: uint64(groups), First: node(0)})
+	r.apply(t, topology.Init{ClusterID: "cluster", Shards: uint64(shards), Replicas: uint64(replicas), Groups: uint64(groups), First: node(0), Level: protocol.Serving})
 	for i := 1; i < nodes; i++ {
-		r.apply(t, topology.Register{Registration: node(i)})
+		r.apply(t, topology.Register{Registration: node(i), Highest: protocol.Serving})
 	}
 	return r
 }
@@ -48,7 +49,7 @@ func newTestCluster(t testing.TB, nodes, shards, replicas, groups int) *testClus
 func allUp(s *topology.State) topology.Observed {
 	var o topology.Observed
 	for _, n := range s.Nodes {
-		o.Nodes = append(o.Nodes, topology.ObservedNode{ID: n.ID, Alive: true, Ready: true})
+		o.Nodes = append(o.Nodes, topology.ObservedNode{ID: n.ID, Alive: true, Ready: true, Cores: 1})
 	}
 	for _, g := range s.Groups {
 		observed := topology.ObservedGroup{ID: g.ID, Epoch: g.Epoch, Term: 1, Leader: max(g.Preferred, 1)}

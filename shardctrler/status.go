@@ -96,9 +96,6 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	report.Snapshots = host.Snapshots()
 	report.Absences = c.absences()
 	if _, _, machine := c.parts(); machine != nil {
-		// Receivers use this field only below feature level 4. At those levels the number of replicas cannot change, so
-		// even an outdated state has the right value.
-		report.GroupReplicas = uint32(machine.State().Policy.Replicas)
 		report.Maintenances = maintenancesToWire(machine.State())
 	}
 	if c.stopping.Load() {
@@ -242,7 +239,7 @@ func combineReports(m *shardmap.Map, reports []nodeResponse, groups []*flotillav
 	for i, n := range m.Nodes {
 		s.Nodes = append(s.Nodes, nodeStatus(n, reports[i].report))
 	}
-	s.Replicas = groupReplicas(m, reports)
+	s.Replicas = m.GroupReplicas
 	addBytes(s.Nodes, groups)
 	addAbsences(s, reports)
 	addMaintenances(s.Nodes, reports)
@@ -305,17 +302,6 @@ func (c *Controller) plannerState() ([]*flotillav1.Wait, planner.Notes) {
 	return c.waits, c.notes
 }
 
-// groupReplicas returns how many replicas each group should have, or 0 if that is unknown.
-func groupReplicas(m *shardmap.Map, reports []nodeResponse) (n uint32) {
-	if m.GroupReplicas > 0 {
-		return m.GroupReplicas
-	}
-	for _, r := range reports {
-		n = max(n, r.report.GetGroupReplicas())
-	}
-	return n
-}
-
 // addBytes sets how many bytes each node stores and leads. nodes must be sorted by ID.
 func addBytes(nodes []*flotillav1.NodeStatus, groups []*flotillav1.GroupStatus) {
 	for _, g := range groups {
@@ -342,13 +328,11 @@ func nodeStatus(n shardmap.Node, r *flotillav1.NodeReport) *flotillav1.NodeStatu
 	}
 	var notReady []*flotillav1.Wait
 	if !r.Ready {
-		notReady = waits.Read(r.Waits, r.WaitingFor)
+		notReady = r.Waits
 	}
 	return &flotillav1.NodeStatus{Node: mapcodec.EncodeNode(n), Leaders: int64(len(r.Led)), Replicas: int64(r.Replicas),
 		Vitals: r.Vitals, Waits: notReady, NotReady: waits.Texts(notReady), DiskReserve: r.DiskReserve, Millicores: r.Millicores,
-		// The first release does not report its version.
-		Version:  cmp.Or(r.Version, protocol.Release(protocol.Lowest)),
-		Protocol: max(protocol.Lowest, r.Protocol), Level: max(protocol.Lowest, r.Level), DiskFree: r.DiskFree, DiskTotal: r.DiskTotal, Cores: r.Cores}
+		Version: r.Version, Protocol: r.Protocol, Level: r.Level, DiskFree: r.DiskFree, DiskTotal: r.DiskTotal, Cores: r.Cores}
 }
 
 // addAbsences sets, for each unresponsive node, since when it has been down and when its replicas will be replaced. Only
@@ -468,7 +452,7 @@ func clusterWaits(m *shardmap.Map, groups []*flotillav1.GroupStatus) (all []*flo
 }
 
 // tooFewNodesSuffix returns a suffix that explains that the config group needs more nodes, or "" if there are
-// enough. `flotilla status --check` of other releases matches this text and the beginning of the line.
+// enough.
 func tooFewNodesSuffix(m *shardmap.Map) string {
 	nodes := 0
 	for _, n := range m.Nodes {
@@ -485,7 +469,7 @@ func tooFewNodesSuffix(m *shardmap.Map) string {
 // waitsOfNodes returns what the nodes wait for. The results have no kind, because they do not describe the whole cluster.
 func waitsOfNodes(m *shardmap.Map, reports []nodeResponse) (all []*flotillav1.Wait) {
 	for _, r := range reports {
-		for _, w := range waits.Read(r.report.GetWaits(), r.report.GetWaitingFor()) {
+		for _, w := range r.report.GetWaits() {
 			all = append(all, &flotillav1.Wait{Group: w.Group, Text: fromNode(m, r.node, w.Text)})
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -17,7 +16,6 @@ func (c *Controller) addOwnHealth(r *flotillav1.NodeReport) {
 		r.Concerns = c.options.Concerns()
 	}
 	for _, item := range r.Concerns {
-		// Releases up to 0.4.0 read only the warnings.
 		r.Warnings = append(r.Warnings, item.Text)
 	}
 	if c.options.Vitals != nil {
@@ -46,7 +44,7 @@ func (c *Controller) addOwnHealth(r *flotillav1.NodeReport) {
 func addHealth(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []nodeResponse) {
 	s.Health = new(flotillav1.HealthFacts)
 	for _, r := range reports {
-		for _, c := range concernsOfNode(r.report) {
+		for _, c := range r.report.GetConcerns() {
 			s.Health.Concerns = append(s.Health.Concerns, &flotillav1.Concern{Kind: c.Kind, Problem: c.Problem,
 				NodeId: uint64(r.node), Text: fromNode(m, r.node, c.Text)})
 		}
@@ -59,12 +57,4 @@ func addHealth(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []nodeRespo
 		s.Health.ZonesArriving = r.report.GetOversight().GetZonesArriving()
 		s.Health.Concerns = slices.Concat(s.Health.Concerns, concernsOfPlanner(r.report), r.report.GetOversight().GetConcerns())
 	}
-}
-
-// concernsOfNode returns the concerns in a report, including the warnings that have no kind.
-func concernsOfNode(r *flotillav1.NodeReport) []*flotillav1.Concern {
-	withoutKind := slices.DeleteFunc(slices.Clone(r.GetWarnings()), func(text string) bool {
-		return slices.ContainsFunc(r.Concerns, func(c *flotillav1.Concern) bool { return c.Text == text })
-	})
-	return slices.Concat(r.GetConcerns(), concern.Other.Warnings(withoutKind...))
 }

@@ -19,7 +19,6 @@ func addPlannerNotes(r *flotillav1.NodeReport, plannerWaits []*flotillav1.Wait, 
 	addNodeWarnings(r, concern.NodeOnProbation, notes.Probations)
 	addNodeWarnings(r, concern.NodeSlow, notes.SlowNodes)
 	r.PlannerConcerns = append(r.PlannerConcerns, concern.CannotPlace.Warnings(notes.Warnings...)...)
-	// Releases up to 0.6.0 read only these lines.
 	r.PlannerWarnings = slices.Concat(notes.AllWarnings(), waits.Texts(r.LostShards))
 	r.PlannerAdvice = notes.Advice
 }
@@ -32,7 +31,7 @@ func addNodeWarnings(r *flotillav1.NodeReport, kind concern.Kind, warnings []pla
 	}
 }
 
-// readPlannerNotes returns the lost shards and the planner's warnings in a report of any release.
+// readPlannerNotes returns the lost shards and the planner's warnings in a report, which may have them only as text.
 func readPlannerNotes(r *flotillav1.NodeReport) (lost []*flotillav1.Wait, warnings []*flotillav1.Concern) {
 	if len(r.GetLostShards())+len(r.GetPlannerConcerns()) > 0 {
 		return r.LostShards, r.PlannerConcerns

@@ -31,7 +31,6 @@ func TestANewClusterSaysHowManyNodesItNeeds(t *testing.T) {
 	for replicas, want := range map[uint32]string{
 		5: "so far: 3 of 5. Start more, or lower the number with `flotilla settings set replicas`",
 		3: "so far: 3", // Enough nodes have joined, but one may be down.
-		0: "so far: 3", // Below feature level 4, the map does not have the number of replicas.
 	} {
 		waits := clusterWaits(&shardmap.Map{Nodes: make([]shardmap.Node, 3), GroupReplicas: replicas}, nil)
 		if len(waits) != 1 || !strings.HasSuffix(waits[0].Text, want) {

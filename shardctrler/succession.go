@@ -14,7 +14,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/nodename"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -86,8 +85,6 @@ func explainNameTaken(s *topology.State, taken *topology.NameTakenError, now tim
 	replaceAfter, until := topology.ReplaceAfter(s.Policy), topology.TimeText((lostAt+999)/1000*1000)
 	var wait string
 	switch {
-	case !s.Has(protocol.Level8):
-		return taken.Error()
 	case !isDown:
 		wait = fmt.Sprintf("still counts as running. The new node takes the name if that one is down for replace-after (%v)", replaceAfter)
 	case inMaintenance:

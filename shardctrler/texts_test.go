@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 	"github.com/flotilla-kv/flotilla/internal/protocol/waits"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
@@ -82,9 +83,9 @@ func TestUsersTextStaysAsTyped(t *testing.T) {
 	const typed = "wave 1 shards of node 1 at 4@1"
 	names := namesInMap(oneNodeMap())
 	r := leaderReport()
-	r.Warnings = []string{typed}
+	r.Warnings, r.Concerns = []string{typed}, []*flotillav1.Concern{{Text: typed}}
 	s := StatusOf(oneNodeMap(), []*flotillav1.NodeReport{r})
-	refusal := toStatusWithNames(topology.Invalidf("node %d has %d replicas: %v", 1, 1, errors.New(typed)), names)
+	refusal := toStatusWithNames(topology.Invalidf("node %d has %s: %v", phrase.Node(1), phrase.Count(1, "replica"), errors.New(typed)), names)
 	event := func(kind, reason string) string {
 		return eventToWire(topology.Event{Kind: kind, Reason: reason}, names).Reason
 	}

@@ -70,12 +70,10 @@ func (u upgradesServer) PrepareLevel(_ context.Context, r *flotillav1.PrepareLev
 	return response, nil
 }
 
-// Upgrade reports the feature levels. If the request sets Finish, it also raises the level of the cluster. If the
-// leader of the config group runs the first release, which lacks this service, the level cannot be raised, and the node
-// that was called reports the levels itself.
+// Upgrade reports the feature levels. If the request sets Finish, it also raises the level of the cluster.
 func (u upgradesServer) Upgrade(ctx context.Context, r *flotillav1.UpgradeRequest) (*flotillav1.UpgradeStatus, error) {
 	c := u.controller
-	answer, err := forwardTo(ctx, c, func(ctx context.Context) (*flotillav1.UpgradeStatus, error) {
+	return forwardTo(ctx, c, func(ctx context.Context) (*flotillav1.UpgradeStatus, error) {
 		if r.Finish {
 			return c.finishUpgrade(ctx, UpgradeOrder{Initiator: fmt.Sprintf("an operator at node %d", c.self()),
 				Caller: access.CallerOf(ctx).Name(), AdoptClients: r.AdoptClients, Force: r.Force})
@@ -84,14 +82,6 @@ func (u upgradesServer) Upgrade(ctx context.Context, r *flotillav1.UpgradeReques
 	}, func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.UpgradeStatus, error) {
 		return flotillav1.NewUpgradesClient(conn).Upgrade(ctx, r)
 	})
-	if status.Code(err) != codes.Unimplemented || hopsOf(ctx) > 0 {
-		return answer, err
-	}
-	m, err := c.currentMap()
-	if err != nil {
-		return nil, toStatus(err)
-	}
-	return survey(ctx, newLevelSurvey(m, nil), localUpgradeSteps{c}).status(), nil
 }
 
 // upgradeStatus reports the feature levels at the leader.
@@ -107,14 +97,6 @@ func (c *Controller) upgradeStatus(ctx context.Context) (*flotillav1.UpgradeStat
 		return answer, nil
 	}
 	return c.withGroups(ctx, s, answer), nil
-}
-
-// leaderState returns the latest state if this node leads the config group.
-func (c *Controller) leaderState(ctx context.Context) (*topology.State, error) {
-	if _, leads := c.currentLeadership(); !leads {
-		return nil, errElsewhere
-	}
-	return c.latestState(ctx)
 }
 
 // finishUpgrade runs RaiseClusterLevel on this node. Concurrent calls run one after another.
@@ -323,7 +305,8 @@ func (a localUpgradeSteps) AskLevels(ctx context.Context, nodes []raft.NodeID, l
 	return answers
 }
 
-// firstReleaseResponse stands in for the response of a node that lacks the Upgrades service.
+// firstReleaseResponse stands in for the response of a node of release 0.1.0, which lacks the Upgrades service. If that
+// node counted as silent, --upgrade-data would raise the cluster past it while it still runs.
 var firstReleaseResponse = flotillav1.PrepareLevelResponse{Highest: protocol.Lowest, Prepared: protocol.Lowest, Version: protocol.Release(protocol.Lowest)}
 
 func (c *Controller) askLevel(ctx context.Context, node raft.NodeID, level uint32) (*flotillav1.PrepareLevelResponse, error) {
@@ -434,10 +417,6 @@ func (s *levelSurvey) status() *flotillav1.UpgradeStatus {
 
 // withGroups adds to the status the groups whose log does not have the cluster's level yet.
 func (c *Controller) withGroups(ctx context.Context, s *topology.State, w *flotillav1.UpgradeStatus) *flotillav1.UpgradeStatus {
-	if !s.Has(protocol.Level2) {
-		// Every log begins at level 1.
-		return w
-	}
 	m := s.Map()
 	for _, g := range groupStatuses(m, c.collect(ctx, m, new(flotillav1.GetNodeReportRequest))) {
 		lagging := &flotillav1.GroupLevel{Group: g.Id, Level: g.Level}
@@ -462,7 +441,7 @@ func (l *reconcilerLoop) completeUpgrade(ctx context.Context, now time.Time, sta
 		preparedLevel = max(preparedLevel, n.report.GetLevel())
 	}
 	l.mu.Unlock()
-	if state.Has(preparedLevel) || !state.Has(protocol.Serving) || now.Sub(l.upgradeTriedAt) < completeUpgradeEvery {
+	if state.Has(preparedLevel) || now.Sub(l.upgradeTriedAt) < completeUpgradeEvery {
 		return
 	}
 	l.upgradeTriedAt = now

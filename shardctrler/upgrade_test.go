@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -22,7 +23,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// rollingUpgrade is a cluster of the first release whose nodes are being upgraded.
+// rollingUpgrade is a cluster of the last release whose nodes are being upgraded.
 type rollingUpgrade struct {
 	*fakeCluster
 	t *testing.T
@@ -30,7 +31,7 @@ type rollingUpgrade struct {
 	nodes []*fakeNode
 }
 
-// startRolling creates a cluster of n nodes of the first release.
+// startRolling creates a cluster of n nodes of the last release.
 func startRolling(t *testing.T, n int) *rollingUpgrade {
 	t.Helper()
 	r := &rollingUpgrade{fakeCluster: newFakeCluster(t), t: t}
@@ -41,7 +42,7 @@ func startRolling(t *testing.T, n int) *rollingUpgrade {
 	}()
 	for i := range n {
 		name := string(rune('a' + i))
-		r.nodes = append(r.nodes, r.addRelease(name, "", protocol.Lowest))
+		r.nodes = append(r.nodes, r.addRelease(name, "", lastLevel))
 		if i == 0 {
 			mustInit(t, r.nodes[0], initRequest(16 /* shards */, 3 /* replicas */, 2 /* groups */))
 		}
@@ -137,8 +138,11 @@ func (r *rollingUpgrade) checkLevels(cluster uint32, prepared ...uint32) {
 	}
 }
 
-// topLevel is the level to which the tests upgrade.
-const topLevel = protocol.Highest
+// The tests upgrade from lastLevel to topLevel.
+const (
+	lastLevel = protocol.Serving
+	topLevel  = protocol.Highest
+)
 
 // firstTimeOnly returns an onPrepare hook that calls the given function only the first time.
 func firstTimeOnly(hook func() error) func(uint32) error {
@@ -176,11 +180,11 @@ func TestFinishUpgrade(t *testing.T) {
 		defer r.close()
 		r.restartUpgraded(r.nodes...)
 		for _, n := range r.nodes {
-			if s := r.upgrade(n, false /* finish */); s.Level != 1 || s.Next != topLevel || len(s.WaitingFor) != 0 || len(s.Nodes) != 3 || s.Nodes[2].Highest != topLevel || s.Nodes[2].Prepared != 1 {
-				t.Errorf("before the upgrade is finished, %s reports %v, want level 1 and nothing that blocks the highest level", n.reg.Name, s)
+			if s := r.upgrade(n, false /* finish */); s.Level != lastLevel || s.Next != topLevel || len(s.WaitingFor) != 0 || len(s.Nodes) != 3 || s.Nodes[2].Highest != topLevel || s.Nodes[2].Prepared != lastLevel {
+				t.Errorf("before the upgrade is finished, %s reports %v, want the old level and nothing that blocks the highest level", n.reg.Name, s)
 			}
 		}
-		r.checkLevels(1, 1, 1, 1)
+		r.checkLevels(lastLevel, lastLevel, lastLevel, lastLevel)
 		r.heldBackGroup = 3
 		if s := r.finish(r.nodes[2]); s.Level != topLevel || len(s.Groups) != 1 || s.Groups[0].Group != 3 || len(s.WaitingFor) != 1 {
 			t.Errorf("while group 3 is held back, the status is %v, want the highest level and a wait for that group", s)
@@ -221,17 +225,17 @@ func TestUnresponsiveOrOldMembersBlockTheUpgrade(t *testing.T) {
 		waitFor(t, "node 5 down", time.Minute, func() bool { return state() == shardmap.NodeDown })
 		for _, finish := range []bool{false, true} {
 			s := r.upgrade(r.nodes[0], finish)
-			if s.Level != 1 || s.Next != topLevel || len(s.WaitingFor) != 2 {
-				t.Fatalf("with Finish = %v, the status is %v, want level 1 and two nodes that block the upgrade", finish, s)
+			if s.Level != lastLevel || s.Next != topLevel || len(s.WaitingFor) != 2 {
+				t.Fatalf("with Finish = %v, the status is %v, want the old level and two nodes that block the upgrade", finish, s)
 			}
-			if got := s.Nodes[3]; got.Version != "0.1.0" || !strings.Contains(got.Problem, "0.1.0: restart it with release 0.9.0 or later") {
-				t.Errorf("the old node is %v, want version 0.1.0 and the advice to restart it", got)
+			if got := s.Nodes[3]; got.Highest != lastLevel || !strings.Contains(got.Problem, ": restart it with release 0.9.0 or later") {
+				t.Errorf("the old node is %v, want its level and the advice to restart it", got)
 			}
 			if got := s.Nodes[4].Problem; !strings.Contains(got, "it has been down for ") || !strings.Contains(got, "`flotilla node remove e`") {
 				t.Errorf("the problem of the silent node is %q", got)
 			}
 		}
-		r.checkLevels(1, 1, 1, 1, 1, 1)
+		r.checkLevels(lastLevel, lastLevel, lastLevel, lastLevel, lastLevel, lastLevel)
 
 		r.restartUpgraded(r.nodes[3])
 		if _, err := r.leader().controller().propose(context.Background(), topology.RemoveNode{Node: 5}); err != nil {
@@ -240,11 +244,11 @@ func TestUnresponsiveOrOldMembersBlockTheUpgrade(t *testing.T) {
 		if s := r.upgrade(r.nodes[0], true /* finish */); s.Level != topLevel {
 			t.Errorf("with node 5 removed, the status is %v, want the highest level", s)
 		}
-		r.checkLevels(topLevel, topLevel, topLevel, topLevel, topLevel, 1)
+		r.checkLevels(topLevel, topLevel, topLevel, topLevel, topLevel, lastLevel)
 	})
 }
 
-// The leader of the config group runs the first release, which lacks the Upgrades service.
+// The leader of the config group runs the last release.
 func TestOldLeader(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := startRolling(t, 3)
@@ -264,12 +268,12 @@ func TestOldLeader(t *testing.T) {
 					continue
 				}
 				s := r.upgrade(n, finish)
-				if s.Level != 1 || s.Next != topLevel || len(s.WaitingFor) != 1 || !strings.Contains(s.WaitingFor[0], fmt.Sprintf("(%s): it runs version 0.1.0", oldLeader.reg.Name)) {
-					t.Errorf("with Finish = %v at %s, the status is %v, want level 1 and a wait for the old leader", finish, n.reg.Name, s)
+				if s.Level != lastLevel || s.Next != topLevel || len(s.WaitingFor) != 1 || !strings.Contains(s.WaitingFor[0], fmt.Sprintf("(%s): it runs version", oldLeader.reg.Name)) {
+					t.Errorf("with Finish = %v at %s, the status is %v, want the old level and a wait for the old leader", finish, n.reg.Name, s)
 				}
 			}
 		}
-		r.checkLevels(1, 1, 1, 1)
+		r.checkLevels(lastLevel, lastLevel, lastLevel, lastLevel)
 	})
 }
 
@@ -309,7 +313,7 @@ func TestTheLeaderCrashesDuringAnUpgrade(t *testing.T) {
 				<-crashed
 				if crashPoint == "own files" {
 					time.Sleep(time.Minute)
-					r.checkLevels(1, 1, 1, 1)
+					r.checkLevels(lastLevel, lastLevel, lastLevel, lastLevel)
 					return
 				}
 				r.awaitCompletion()
@@ -338,7 +342,7 @@ func TestPreparedNodeIsEnough(t *testing.T) {
 // A node joins after the members were asked for their levels. It is upgraded with them, or blocks the upgrade if it is
 // too old.
 func TestJoinWhileFinishing(t *testing.T) {
-	for _, release := range []uint32{protocol.Lowest, protocol.Highest} {
+	for _, release := range []uint32{lastLevel, protocol.Highest} {
 		t.Run(fmt.Sprint("release ", release), func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				r := startRolling(t, 3)
@@ -361,8 +365,8 @@ func TestJoinWhileFinishing(t *testing.T) {
 					r.checkLevels(topLevel, topLevel, topLevel, topLevel, topLevel)
 					return
 				}
-				if s.Level != 1 || len(s.WaitingFor) != 1 || !strings.Contains(s.WaitingFor[0], "(late)") {
-					t.Errorf("after a node of the first release has joined, the status is %v, want level 1 and a wait for that node", s)
+				if s.Level != lastLevel || len(s.WaitingFor) != 1 || !strings.Contains(s.WaitingFor[0], "(late)") {
+					t.Errorf("after a node of the last release has joined, the status is %v, want the old level and a wait for that node", s)
 				}
 				r.restartUpgraded(r.nodes[3])
 				r.awaitCompletion()
@@ -394,7 +398,7 @@ func TestTwoFinishAtOnce(t *testing.T) {
 
 // A new cluster begins at the highest level that all its nodes support, and refuses nodes that are too old for it.
 func TestNewClusterBeginsWithTheCommonLevel(t *testing.T) {
-	for _, oldest := range []uint32{protocol.Lowest, protocol.Highest} {
+	for _, oldest := range []uint32{lastLevel, protocol.Highest} {
 		t.Run(fmt.Sprint("with release ", oldest), func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				r := &rollingUpgrade{fakeCluster: newFakeCluster(t), t: t}
@@ -403,8 +407,8 @@ func TestNewClusterBeginsWithTheCommonLevel(t *testing.T) {
 				mustInit(t, r.nodes[0], initRequest(16 /* shards */, 1 /* replicas */, 1 /* groups */))
 				waitFor(t, "b registered", time.Minute, func() bool { _, ok := r.nodes[1].controller().Identity(); return ok })
 				r.checkLevels(oldest, oldest, oldest)
-				lateNode := r.addRelease("late", "", protocol.Lowest)
-				if oldest == protocol.Lowest {
+				lateNode := r.addRelease("late", "", lastLevel)
+				if oldest == lastLevel {
 					waitFor(t, "late registered", time.Minute, func() bool { _, ok := lateNode.controller().Identity(); return ok })
 					return
 				}
@@ -414,13 +418,41 @@ func TestNewClusterBeginsWithTheCommonLevel(t *testing.T) {
 				})
 				// Every node refuses an old node, not only the leader.
 				for _, n := range r.nodes {
-					_, err := n.controller().Register(context.Background(), &flotillav1.RegisterRequest{RandomId: "x", Name: "x", Addr: "x:1", Protocol: 1, OldestProtocol: 1})
+					_, err := n.controller().Register(context.Background(), &flotillav1.RegisterRequest{RandomId: "x", Name: "x", Addr: "x:1", Protocol: lastLevel, OldestProtocol: lastLevel})
 					if status.Code(err) != codes.FailedPrecondition {
 						t.Errorf("%s answers the registration of an old node with %v, want FailedPrecondition", n.reg.Name, err)
 					}
 				}
 			})
 		})
+	}
+}
+
+func TestNoClusterBeginsBelowServing(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		f := newFakeCluster(t)
+		defer f.close()
+		n := f.add("a", "")
+		f.addRelease("b", "", protocol.Serving-1)
+		_, err := n.controller().Init(t.Context(), initRequest(16 /* shards */, 1 /* replicas */, 1 /* groups */))
+		if _, hasIdentity := n.controller().Identity(); status.Code(err) != codes.FailedPrecondition || hasIdentity {
+			t.Errorf("Init returned %v, want a refusal that changes nothing", err)
+		}
+	})
+}
+
+// connWithoutServices leads to a node that knows no call.
+type connWithoutServices struct{ grpc.ClientConnInterface }
+
+func (connWithoutServices) Invoke(context.Context, string, any, any, ...grpc.CallOption) error {
+	return status.Error(codes.Unimplemented, "unknown service")
+}
+
+func TestANodeWithoutTheUpgradesServiceIsOldAndNotSilent(t *testing.T) {
+	response, err := askAnyAddress(t.Context(), []grpc.ClientConnInterface{connWithoutServices{}}, new(flotillav1.PrepareLevelRequest))
+	mayRaise, waitingFor := mayRaiseFiles([]*surveyedNode{{name: "first", response: response}}, true /* isForced */)
+	if err != nil || mayRaise || !strings.Contains(waitingFor, "(first)") {
+		t.Errorf("got %v, %v and %q; want a wait that names the node", err, mayRaise, waitingFor)
 	}
 }
 
@@ -432,7 +464,7 @@ func TestOnlyMembersArePrepared(t *testing.T) {
 		defer r.close()
 		n := r.add("a", "")
 		r.nodes = append(r.nodes, n)
-		if _, err := n.controller().Upgrades().PrepareLevel(t.Context(), &flotillav1.PrepareLevelRequest{Level: 2}); err == nil {
+		if _, err := n.controller().Upgrades().PrepareLevel(t.Context(), &flotillav1.PrepareLevelRequest{Level: topLevel}); err == nil {
 			t.Error("a node without a cluster prepares for a level")
 		}
 		r.mu.Lock()
@@ -448,7 +480,7 @@ func TestOnlyMembersArePrepared(t *testing.T) {
 		n.start()
 		r.awaitLeaders()
 		mustInit(t, n, initRequest(16 /* shards */, 1 /* replicas */, 1 /* groups */))
-		r.checkLevels(1, 1)
+		r.checkLevels(lastLevel, lastLevel)
 	})
 }
 
@@ -460,12 +492,12 @@ func TestPrepareLevelIsForOneNode(t *testing.T) {
 		r.restartUpgraded(r.nodes...)
 		service := r.nodes[0].controller().Upgrades()
 		cluster := r.nodes[0].identity.ClusterID
-		for _, invalid := range []*flotillav1.PrepareLevelRequest{{Level: 2}, {ClusterId: cluster, NodeId: 2, Level: 2}, {ClusterId: "other", NodeId: 1, Level: 2}, {ClusterId: cluster, NodeId: 1, Level: topLevel + 1}} {
+		for _, invalid := range []*flotillav1.PrepareLevelRequest{{Level: topLevel}, {ClusterId: cluster, NodeId: 2, Level: topLevel}, {ClusterId: "other", NodeId: 1, Level: topLevel}, {ClusterId: cluster, NodeId: 1, Level: topLevel + 1}} {
 			if answer, err := service.PrepareLevel(context.Background(), invalid); err == nil {
 				t.Errorf("the invalid request %v returned %v, want an error", invalid, answer)
 			}
 		}
-		r.checkLevels(1, 1, 1, 1)
+		r.checkLevels(lastLevel, lastLevel, lastLevel, lastLevel)
 	})
 }
 

@@ -5,8 +5,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
@@ -73,10 +71,6 @@ func (c *Controller) checkUsers(ctx context.Context, limit time.Duration) bool {
 	defer cancel()
 	for ctx.Err() == nil {
 		latest, err := c.UsersRevision(ctx, &flotillav1.GetUsersRequest{Latest: true})
-		// Releases before 0.3.0 have no users.
-		if status.Code(err) == codes.Unimplemented {
-			return true
-		}
 		if err == nil && c.awaitRevision(ctx, latest.Revision, c.activeUsersRevision) >= latest.Revision {
 			return true
 		}

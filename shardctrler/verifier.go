@@ -21,7 +21,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Checker looks for damage in the data of this node. The controller starts checks only from feature level 5 on.
+// Checker looks for damage in the data of this node.
 type Checker interface {
 	// CheckFiles reads the files of a group's replica, or all files if the group is 0. It calls progress from one
 	// goroutine at a time.
@@ -67,8 +67,8 @@ func (c *Controller) mapForChecks() (*shardmap.Map, error) {
 	switch {
 	case err != nil:
 		return nil, toStatus(err)
-	case m.Level < protocol.Level5:
-		return nil, toStatus(topology.ErrNoChecksYet)
+	case m.Level < protocol.Serving:
+		return nil, errBelowServing
 	case c.options.Checker == nil:
 		return nil, status.Error(codes.Unimplemented, "this node cannot check its data")
 	}
@@ -225,10 +225,6 @@ func (v verifierService) RecordChecks(ctx context.Context, r *flotillav1.RecordC
 		if !leads {
 			return nil, errElsewhere
 		}
-		if !lead.machine.State().Has(protocol.Level5) {
-			// Nodes of earlier releases would halt on these commands.
-			return nil, topology.ErrNoChecksYet
-		}
 		before := lead.machine.State()
 		for _, command := range verifier.Commands(r, lead.host.Clock()) {
 			if _, err := v.c.propose(ctx, command); err != nil {
@@ -259,7 +255,7 @@ func (v verifierService) recordVerified(ctx context.Context, m *shardmap.Map) er
 func (c *Controller) compareInBackground(ctx context.Context) {
 	for startedAt := time.Now(); ctx.Err() == nil && c.options.Checker != nil; {
 		viewChanged, newMap := c.viewChanged(), c.maps.Changed()
-		if lead, leads := c.currentLeadership(); leads && lead.machine.State().Has(protocol.Level5) {
+		if lead, leads := c.currentLeadership(); leads && lead.machine.State().Has(protocol.Serving) {
 			c.backgroundComparison(lead, startedAt).Run(ctx)
 			continue
 		}
@@ -295,7 +291,7 @@ func (c *Controller) backgroundComparison(lead configLeadership, startedAt time.
 // recordedChecks returns what the config group knows about checks, if this node leads it.
 func (c *Controller) recordedChecks() *flotillav1.RecordedChecks {
 	lead, leads := c.currentLeadership()
-	if !leads || !lead.machine.State().Has(protocol.Level5) {
+	if !leads {
 		return nil
 	}
 	return verifier.Recorded(lead.machine.State(), lead.host.Clock())
@@ -303,9 +299,6 @@ func (c *Controller) recordedChecks() *flotillav1.RecordedChecks {
 
 // addVerification adds the state of the checks to a status. The field Groups of the status must already be set.
 func addVerification(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []nodeResponse) {
-	if m.Level < protocol.Level5 {
-		return
-	}
 	var recorded *flotillav1.RecordedChecks
 	var checks []verifier.NodeChecks
 	for _, r := range reports {

@@ -19,7 +19,7 @@ const (
 
 func TestTheOldestCheckCounts(t *testing.T) {
 	const now = 1 << 40
-	m := &shardmap.Map{Level: 5, VerifyEvery: aDay, Groups: []shardmap.Group{{ID: 1, Members: []shardmap.Member{{Node: 1}}}}}
+	m := &shardmap.Map{VerifyEvery: aDay, Groups: []shardmap.Group{{ID: 1, Members: []shardmap.Member{{Node: 1}}}}}
 	for age, overdue := range map[time.Duration]bool{2 * aDay: false, 4 * aDay: true} {
 		s := &flotillav1.ClusterStatus{Groups: []*flotillav1.GroupStatus{{Id: 1, LeaderNode: 1}}}
 		leader := &flotillav1.NodeReport{Checks: &flotillav1.NodeChecks{FilesAgeMs: proto.Int64(age.Milliseconds())},

@@ -160,7 +160,7 @@ func (c *Controller) noCluster() error {
 // isolatedError means that a node has no cluster and cannot reach its join addresses. A cluster may well exist.
 type isolatedError struct{ silentAddrs []string }
 
-// isolatedText is the prefix of an isolatedError's text in all releases.
+// isolatedText begins the text of each error of a node without a cluster.
 const isolatedText = "this node belongs to no cluster yet"
 
 func (e *isolatedError) Error() string {

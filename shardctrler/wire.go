@@ -179,7 +179,6 @@ func movesToWire(s *topology.State, reports []nodeResponse, activeOnly bool) []*
 
 // moveToWire converts all of a move but its reason.
 func moveToWire(m topology.Move, r *flotillav1.MoveReport, underWay bool) *flotillav1.Move {
-	orderedAt := time.UnixMilli(m.Started)
 	w := &flotillav1.Move{Id: uint64(m.ID), Shard: uint64(m.Shard), From: uint64(m.From), To: uint64(m.To), Generation: uint64(m.Generation),
 		BytesDone: -1, BytesTotal: m.Bytes, PauseUs: m.Pause, Started: topology.TimeText(m.Started), Ended: topology.TimeText(m.Ended), Begun: topology.TimeText(m.Turn)}
 	switch m.State {
@@ -200,8 +199,7 @@ func moveToWire(m topology.Move, r *flotillav1.MoveReport, underWay bool) *floti
 		w.Phase, w.WaitingFor, w.BytesDone, w.BytesTotal = r.GetPhase(), r.GetWaitingFor(), r.GetBytesDone(), r.GetBytesTotal()
 		w.PauseUs = max(w.PauseUs, r.GetPauseUs())
 	case !underWay:
-		w.WaitingFor = fmt.Sprintf("its turn, for %v (limits: %d moves out of a group, %d into a group, %d for each leader node, %d in all)",
-			time.Since(orderedAt).Round(time.Second), topology.MovesPerGroup, topology.MovesPerGroup, topology.MovesPerNode, topology.MovesAtOnce)
+		w.WaitingFor = fmt.Sprintf("its turn, for %v", time.Since(time.UnixMilli(m.Started)).Round(time.Second))
 	default:
 		w.WaitingFor = fmt.Sprintf("the leader of group %d", m.To)
 	}

@@ -6,8 +6,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Holds tells nodes which copies must wait, and shows what operators have paused or cancelled. It is zero below feature
-// level 6, and in the maps that clients get.
+// Holds tells nodes which copies must wait, and shows what operators have paused or cancelled. It is zero in
+// the maps that clients get.
 type Holds struct {
 	// Pause is on while an operator has paused all copies except repairs.
 	Pause Period

@@ -30,7 +30,7 @@ type Map struct {
 	// Only nodes know it.
 	LostShards []ShardID
 
-	// The following fields are the cluster settings that nodes need. They are zero below feature level 4.
+	// The following fields are the cluster settings that nodes need.
 
 	// GroupReplicas is the number of replicas that each group except the config group should have.
 	GroupReplicas uint32
@@ -42,17 +42,13 @@ type Map struct {
 	RightsTimeout time.Duration
 	// MasterName is the name that Sentinel clients ask for. Empty means DefaultMasterName.
 	MasterName string
-	// VerifyEvery is the period of the background checks for damaged data. It is 0 if they are off, and below
-	// feature level 5.
+	// VerifyEvery is the period of the background checks for damaged data. It is 0 if they are off.
 	VerifyEvery time.Duration
-	// ClusterName is the name that an operator has given the cluster. It is empty if there is none, and below
-	// feature level 6.
+	// ClusterName is the name that an operator has given the cluster. It is empty if there is none.
 	ClusterName string
-	// KeyspaceEvents is the setting notify-keyspace-events: the letters of Redis, or "none". It is empty if it was never
-	// set, and below feature level 8.
+	// KeyspaceEvents is the setting notify-keyspace-events: the letters of Redis, or "none". It is empty if it was never set.
 	KeyspaceEvents string
-	// CopyMinRate is the rate below which no node slows its copies down for clients, in bytes per second. It is 0 if it is
-	// off, and below feature level 8.
+	// CopyMinRate is the rate below which no node slows its copies down for clients, in bytes per second. It is 0 if it is off.
 	CopyMinRate uint64
 }
 

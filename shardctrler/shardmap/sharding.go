@@ -15,7 +15,7 @@ type Hash uint8
 const (
 	// XXHash is the default; see [Shard].
 	XXHash Hash = iota
-	// Slots makes each shard a range of Redis Cluster's hash slots. It needs feature level 6.
+	// Slots makes each shard a range of Redis Cluster's hash slots.
 	Slots
 )
 

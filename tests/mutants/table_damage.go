@@ -343,7 +343,7 @@ func fileMutants() []*mutant {
 		{
 			name:    "planner-moves-without-an-undamaged-replica",
 			breaks:  "no shard begins to move from or to a group without an undamaged replica",
-			changes: in(planner+"/plan_moves_level5.go", "p.lacksIntact(r.from) || p.lacksIntact(r.to)", "false"),
+			changes: in(planner+"/queue_moves.go", "q.lacksIntact(r.from) || q.lacksIntact(r.to)", "false"),
 			killers: by("./"+planner, "TestNoMoveWithoutAWholeReplica"),
 		},
 		{

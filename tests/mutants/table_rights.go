@@ -615,7 +615,7 @@ func userMutants() []*mutant {
 		{
 			name:    "order-without-number-applied-twice",
 			breaks:  "an operator's request takes effect once",
-			changes: in("shardctrler/orders.go", "if !s.Has(protocol.Level4) {", "if s.Has(protocol.Level1) {"),
+			changes: in("shardctrler/orders.go", "ID: stamp.ID, After: stamp.After,", "ID: stamp.ID + uint64(s.Applied), After: s.LastReceipt(),"),
 			killers: by("./tests/virtual", "TestLateCopiesOfOrders"),
 		},
 		{

@@ -55,7 +55,7 @@ func (w *world) operate() {
 // drawCommand draws an operator command. It may return nil.
 func (w *world) drawCommand(leader *node) ctrltest.Command {
 	state := leader.control.machine.State()
-	if state.Has(protocol.Level6) && w.chance(20) {
+	if state.Has(protocol.Serving) && w.chance(20) {
 		return drawHold(w.rng)
 	}
 	group := state.Groups[w.rng.IntN(len(state.Groups))].ID

@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// planWorld is a cluster of feature level 1 in which nodes die and come back, and groups carry out operations at once as
+// planWorld is a cluster in which nodes die and come back, and groups carry out operations at once as
 // long as they have a quorum. For the present levels, see wideWorld.
 type planWorld struct {
 	*rapid.T

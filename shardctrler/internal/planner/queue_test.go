@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// slowFleet is a fleet of feature level 6 in which no copy ends until the test says so.
+// slowFleet is a fleet in which no copy ends until the test says so.
 type slowFleet struct {
 	*fleet
 	caughtUp map[raft.ReplicaKey]bool

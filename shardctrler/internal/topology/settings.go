@@ -183,9 +183,8 @@ var ErrNoSettingsYet = Stalef("settings cannot be changed until the upgrade of t
 var ErrNoChecksYet = Stalef("checks for damage need feature level 5: upgrade all nodes to release 0.5.0 or later, " +
 	"and run flotilla upgrade finish")
 
-// CheckSettingLevel returns an error if the feature level is too low for a setting. The leader must not propose such a
-// command, because nodes of earlier releases would halt on it.
-func (s *State) CheckSettingLevel(name string) error {
+// checkSettingLevel returns an error if the feature level is too low for a setting.
+func (s *State) checkSettingLevel(name string) error {
 	switch {
 	case !s.Has(protocol.Level4):
 		return ErrNoSettingsYet
@@ -258,7 +257,7 @@ func (p Policy) With(c Set) (Policy, error) {
 }
 
 func (d *draft) applySet(c Set) error {
-	if err := d.CheckSettingLevel(c.Name); err != nil {
+	if err := d.checkSettingLevel(c.Name); err != nil {
 		return err
 	}
 	if err := d.checkReplicas(c); err != nil {

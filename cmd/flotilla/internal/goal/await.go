@@ -3,7 +3,6 @@ package goal
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -51,8 +50,6 @@ func Await(ctx context.Context, cluster *admin.Client, goal Goal, view View) (st
 			w.respondedAt = time.Now()
 		case admin.IsDenied(err):
 			return "", fmt.Errorf("the order is recorded, but waiting for it is not allowed: %w", err)
-		case goal.reads.queue && errors.Is(err, admin.ErrUnknownCall):
-			return "", fmt.Errorf("the order is recorded, but waiting for it needs release 0.6.0 or later on all nodes: %w", err)
 		case time.Since(w.respondedAt) >= OutageMax:
 			return "", fmt.Errorf("stopped waiting after %v without a response, but the order stands: %w", OutageMax, err)
 		default:

@@ -95,6 +95,9 @@ func TestADryRunFindsDeadEnds(t *testing.T) {
 		if got := c.goal.deadEnd(someFacts(), &flotillav1.Foresight{WaitingFor: []string{"no room"}}); !strings.Contains(got, "no room") {
 			t.Errorf("%s: got %q for a dry run that changes nothing", name, got)
 		}
+		if got := c.goal.deadEnd(someFacts(), &flotillav1.Foresight{CutShort: new(true)}); got != "" {
+			t.Errorf("%s: got %q for a dry run that was cut short", name, got)
+		}
 	}
 }
 

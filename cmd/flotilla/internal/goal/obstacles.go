@@ -8,7 +8,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
 )
@@ -124,17 +123,9 @@ func (g Goal) standstill(f Facts, p Progress) string {
 	return ""
 }
 
-// isCutShort reports whether a forecast lacks later steps.
-func isCutShort(forecast *flotillav1.Foresight) bool {
-	if forecast.CutShort == nil {
-		return slices.ContainsFunc(forecast.WaitingFor, storedtext.IsCutShort)
-	}
-	return *forecast.CutShort
-}
-
 // deadEnd says why a dry run of the planner does not reach the goal, or returns "" if it does.
 func (g Goal) deadEnd(f Facts, forecast *flotillav1.Foresight) string {
-	if forecast == nil || isCutShort(forecast) || g.check(f.after(forecast)).Left == 0 {
+	if forecast.GetCutShort() || g.check(f.after(forecast)).Left == 0 {
 		return ""
 	}
 	const reasonsMax = 3

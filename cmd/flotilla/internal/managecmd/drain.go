@@ -15,7 +15,6 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/goal"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
-	levels "github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 func newDrainCommand(g *cli.Globals) *cobra.Command {
@@ -56,18 +55,12 @@ see "flotilla node maintain".`,
 			return err
 		}
 		ids := report.ConvertAll(nodes, (*flotillav1.Node).GetId)
-		r, err := drainRequest(m, ids, *back)
-		if err != nil {
-			return err
-		}
+		r := drainRequest(ids, *back)
 		r.DryRun, g.Order.Nodes = *dryRun, ids
 		state := "is being drained"
 		if *back {
 			state = "is no longer being drained"
-			// Below feature level 6 the copies go on, so there is nothing to wait for.
-			if m.Level >= levels.Level6 {
-				pursueEndOfCopies(g, copiesOfDrain(nodes))
-			}
+			pursueEndOfCopies(g, copiesOfDrain(nodes))
 		} else {
 			g.Pursue(goal.Drained(ids...))
 			if err := cli.ConfirmIfRisky(c, g, report.Order{LeavingNodes: ids}); err != nil {
@@ -127,18 +120,16 @@ func selectNodes(m *flotillav1.ShardMap, names, zones []string) (nodes []*flotil
 	return slices.Compact(nodes), nil
 }
 
-// drainRequest returns the request that begins or ends a drain. For a single node it has the form that all releases know.
-func drainRequest(m *flotillav1.ShardMap, nodes []uint64, back bool) (*flotillav1.ChangeClusterRequest, error) {
+// drainRequest returns the request that begins or ends a drain.
+func drainRequest(nodes []uint64, back bool) *flotillav1.ChangeClusterRequest {
 	r := new(flotillav1.ChangeClusterRequest)
 	switch {
 	case len(nodes) == 1 && back:
 		r.Change = &flotillav1.ChangeClusterRequest_UndrainNode{UndrainNode: nodes[0]}
 	case len(nodes) == 1:
 		r.Change = &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: nodes[0]}
-	case m.Level < levels.Level6:
-		return nil, needsLevel(levels.Level6, "an order for several nodes", m)
 	default:
 		r.Change = &flotillav1.ChangeClusterRequest_DrainNodes{DrainNodes: &flotillav1.DrainNodes{Nodes: nodes, Back: back}}
 	}
-	return r, nil
+	return r
 }

@@ -29,7 +29,7 @@ func TestHotShardsOfGroupsWithoutALeaderAreUnknown(t *testing.T) {
 	}
 }
 
-func TestShardsOfOlderNodesRankByTheirFixedCost(t *testing.T) {
+func TestShardsWithoutTimedRequestsRankByTheirFixedCost(t *testing.T) {
 	shards := shardsByLoad([]*flotillav1.GroupLoad{
 		{Group: 2, Shards: []*flotillav1.ShardLoad{{Shard: 0, ReadsPerS: 5, TimedUsPerS: 500}, {Shard: 1, ReadsPerS: 2, TimedUsPerS: 900_000}}},
 		{Group: 3, Shards: []*flotillav1.ShardLoad{{Shard: 2, ReadsPerS: 150, WritesPerS: 50, BytesPerS: 40 << 10}}},

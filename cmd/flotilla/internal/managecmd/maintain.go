@@ -11,7 +11,6 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/goal"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
-	levels "github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
@@ -45,14 +44,7 @@ while the node is down.`,
 		if !*end && (*length < limits.MaintenanceMin || *length > limits.MaintenanceMax) {
 			return cli.Usagef("--for %v: want %v to %.0fh", *length, limits.MaintenanceMin, limits.MaintenanceMax.Hours())
 		}
-		m, err := g.Cluster.Map(c.Context())
-		if err != nil {
-			return err
-		}
-		if m.Level < levels.Level7 {
-			return needsLevel(levels.Level7, "maintenance", m)
-		}
-		node, err := admin.FindNode(m.Nodes, args[0])
+		node, err := g.Cluster.Node(c.Context(), args[0])
 		if err != nil {
 			return err
 		}

@@ -16,11 +16,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-const balancedText = goal.BalancedText
-
-// outageMax is how long move wait --balanced keeps asking a cluster that has stopped responding.
-const outageMax = goal.OutageMax
-
 // waitBalanced waits until the planner has nothing left to do. It fails if a pause or a cancellation holds work back.
 func waitBalanced(ctx context.Context, g *cli.Globals, out io.Writer, view *cli.WaitView) error {
 	defer view.Clear()
@@ -44,9 +39,9 @@ func waitBalanced(ctx context.Context, g *cli.Globals, out io.Writer, view *cli.
 			view.Refresh(ctx, g)
 			shown.update(q)
 		case last == nil || admin.IsDenied(err):
-			return explainNoQueue(err)
-		case ctx.Err() == nil && time.Since(respondedAt) >= outageMax:
-			return fmt.Errorf("stopped waiting after %v without a response: %w", outageMax, explainNoQueue(err))
+			return err
+		case ctx.Err() == nil && time.Since(respondedAt) >= goal.OutageMax:
+			return fmt.Errorf("stopped waiting after %v without a response: %w", goal.OutageMax, err)
 		default:
 			view.Draw(err.Error())
 		}
@@ -58,7 +53,7 @@ func waitBalanced(ctx context.Context, g *cli.Globals, out io.Writer, view *cli.
 
 // printBalanced says that the cluster is balanced, and what the planner would do under a lower load.
 func printBalanced(out io.Writer, q *flotillav1.ListCopiesResponse) {
-	fmt.Fprintln(out, balancedText)
+	fmt.Fprintln(out, goal.BalancedText)
 	for _, text := range goal.ObstacleTexts(q, flotillav1.BalanceObstacle_KIND_BLOCKED) {
 		fmt.Fprintln(out, report.Printable(text))
 	}

@@ -3,7 +3,6 @@ package managecmd
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -15,7 +14,6 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
-	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -57,7 +55,7 @@ func (f *moveListFlags) onlyQueue() bool { return f.queue || f.forecast }
 // moveListing is what flotilla move list shows.
 type moveListing struct {
 	moves []*flotillav1.Move
-	// queue is nil if it is not needed, or if the cluster's release cannot list it.
+	// queue is nil if it is not needed.
 	queue *flotillav1.ListCopiesResponse
 }
 
@@ -70,23 +68,12 @@ func (f *moveListFlags) fetch(ctx context.Context, g *cli.Globals, _ []string) (
 		l.queue, err = g.Cluster.Copies(ctx, new(flotillav1.ListCopiesRequest))
 	case g.Output != "json":
 		l.queue, err = g.Cluster.Copies(ctx, &flotillav1.ListCopiesRequest{Forecast: true})
-		if errors.Is(err, admin.ErrUnknownCall) {
-			err = nil
-		}
 	}
 	if err != nil {
-		return l, explainNoQueue(err)
+		return l, err
 	}
 	l.moves, _, err = g.Cluster.Moves(ctx, false /* brief */)
 	return l, err
-}
-
-// explainNoQueue replaces the error of a release that cannot list the queue.
-func explainNoQueue(err error) error {
-	if errors.Is(err, admin.ErrUnknownCall) {
-		return errors.New("this flag needs release 0.6.0 or later on the node in --server and on the leader of the config group")
-	}
-	return err
 }
 
 // awaitForecast returns the queue with a complete forecast.
@@ -130,7 +117,7 @@ func (l moveListing) movesOutsideQueue() []*flotillav1.Move {
 func (f *moveListFlags) print(out io.Writer, l moveListing) error {
 	moves, copies := l.movesOutsideQueue(), l.copies()
 	if !f.onlyQueue() && (len(moves) > 0 || len(copies) == 0) {
-		if err := cli.PrintMoves(out, moves); err != nil || l.queue == nil {
+		if err := cli.PrintMoves(out, moves); err != nil {
 			return err
 		}
 		fmt.Fprintln(out)

@@ -2,7 +2,6 @@ package managecmd
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -65,9 +64,6 @@ and with one of --drain, --add-groups and --remove-group.`,
 		if err != nil {
 			return err
 		}
-		if response.Foresight == nil {
-			return errors.New("this node's version does not support --what-if: ask an upgraded node with --server")
-		}
 		if f.addNodes > 0 && len(f.zones) == 0 {
 			warnIfZonesAreNeeded(c, g)
 		}
@@ -121,11 +117,7 @@ func (f *planFlags) request(ctx context.Context, g *cli.Globals) (*flotillav1.Ch
 		if err != nil {
 			return nil, err
 		}
-		drain, err := drainRequest(m, report.ConvertAll(nodes, (*flotillav1.Node).GetId), false /* back */)
-		if err != nil {
-			return nil, err
-		}
-		r.Change = drain.Change
+		r.Change = drainRequest(report.ConvertAll(nodes, (*flotillav1.Node).GetId), false /* back */).Change
 	}
 	for _, name := range f.lose {
 		node, err := g.Cluster.Node(ctx, name)

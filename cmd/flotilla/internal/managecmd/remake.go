@@ -12,7 +12,6 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/goal"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/shardlist"
-	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 )
 
 func newRemakeShardCommand(g *cli.Globals) *cobra.Command {
@@ -53,11 +52,6 @@ first. A group that is being removed counts as lost while all its nodes are down
 		if err != nil {
 			return err
 		}
-		if len(selection.Shards) == 1 && !*dryRun {
-			g.Order.Shards = selection.Shards
-			g.Pursue(goal.Served(selection.Shards))
-			return remakeOneShard(c, g, selection)
-		}
 		plan, err := g.Cluster.PlanRemake(c.Context(), selection)
 		if err != nil {
 			return err
@@ -79,27 +73,6 @@ first. A group that is being removed counts as lost while all its nodes are down
 		return nil
 	}
 	return cli.AsOrder(g, command, "the shards are served again")
-}
-
-// remakeOneShard gives the order without a check in advance, which earlier releases do not offer.
-func remakeOneShard(c *cobra.Command, g *cli.Globals, selection *flotillav1.RemakeShards) error {
-	if err := confirmRemake(c, selection.Shards); err != nil {
-		return err
-	}
-	refusal := g.Cluster.RemakeShard(c.Context(), selection.Shards[0])
-	if refusal == nil {
-		printRemade(c.OutOrStdout(), &flotillav1.RemakePlan{Lost: selection.Shards})
-		return nil
-	}
-	if refusals.Of(refusal) != refusals.ShardNotLost {
-		return refusal
-	}
-	plan, err := g.Cluster.PlanRemake(c.Context(), selection)
-	if err != nil || len(plan.Remade) == 0 {
-		return refusal
-	}
-	printLeftAlone(c.OutOrStdout(), plan)
-	return nil
 }
 
 func confirmRemake(c *cobra.Command, shards []uint64) error {

@@ -10,7 +10,6 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/goal"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
-	levels "github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 func newMoveReplicaCommand(g *cli.Globals) *cobra.Command {
@@ -31,7 +30,11 @@ you run "flotilla group unpin", or if TO is drained or lost.
 	}
 	dryRun := dryRunFlag(move)
 	move.RunE = func(c *cobra.Command, args []string) error {
-		group, m, err := groupForReplicaOrder(c, g, args[0])
+		group, err := cli.ParseNumber("GROUP", args[0])
+		if err != nil {
+			return err
+		}
+		m, err := g.Cluster.Map(c.Context())
 		if err != nil {
 			return err
 		}
@@ -43,7 +46,7 @@ you run "flotilla group unpin", or if TO is drained or lost.
 		if err != nil {
 			return err
 		}
-		g.Order.Nodes = []uint64{from.Id, to.Id}
+		g.Order.Groups, g.Order.Nodes = []uint64{group}, []uint64{from.Id, to.Id}
 		g.Pursue(goal.Replica(group, from.Id, to.Id))
 		change := &flotillav1.ChangeClusterRequest_MoveReplica{MoveReplica: &flotillav1.MoveReplica{Group: group, FromNode: from.Id, ToNode: to.Id}}
 		return changeCluster(c, g, &flotillav1.ChangeClusterRequest{Change: change, DryRun: *dryRun}, func(*flotillav1.ChangeClusterResponse) string {
@@ -72,7 +75,7 @@ has not moved yet, its copy ends, and the replica stays where it is.`,
 	}
 	dryRun := dryRunFlag(unpin)
 	unpin.RunE = func(c *cobra.Command, args []string) error {
-		group, _, err := groupForReplicaOrder(c, g, args[0])
+		group, err := cli.ParseNumber("GROUP", args[0])
 		if err != nil {
 			return err
 		}
@@ -80,6 +83,7 @@ has not moved yet, its copy ends, and the replica stays where it is.`,
 		if err != nil {
 			return err
 		}
+		g.Order.Groups = []uint64{group}
 		pursueEndOfCopies(g, copyOfPin(config.Pins, group))
 		r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_UnpinReplicas{UnpinReplicas: group}, DryRun: *dryRun}
 		return changeCluster(c, g, r, func(*flotillav1.ChangeClusterResponse) string {
@@ -87,20 +91,6 @@ has not moved yet, its copy ends, and the replica stays where it is.`,
 		})
 	}
 	return cli.AsOrder(g, unpin, "the copy of a replica that had not moved yet has ended")
-}
-
-// groupForReplicaOrder parses the group of an order for replicas, and returns the map if the cluster takes such orders.
-func groupForReplicaOrder(c *cobra.Command, g *cli.Globals, arg string) (uint64, *flotillav1.ShardMap, error) {
-	group, err := cli.ParseNumber("GROUP", arg)
-	if err != nil {
-		return 0, nil, err
-	}
-	m, err := g.Cluster.Map(c.Context())
-	if err == nil && m.Level < levels.Level6 {
-		err = needsLevel(levels.Level6, "an order for replicas", m)
-	}
-	g.Order.Groups = []uint64{group}
-	return group, m, err
 }
 
 // copyOfPin selects the learner that an order for a replica of the group has added.

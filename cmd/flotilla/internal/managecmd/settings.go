@@ -13,10 +13,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/goal"
-	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
-	"github.com/flotilla-kv/flotilla/internal/ops/verify"
 )
 
 func NewSettingsCommand(g *cli.Globals) *cobra.Command {
@@ -42,7 +40,7 @@ func newSetCommand(g *cli.Globals) *cobra.Command {
 		Long: `Change a setting of the cluster. The command returns when the change is recorded,
 and does not wait for the copies that follow from it, unless you use --wait.
 
-  replicas       An odd number up to 7. Groups get or lose replicas. It is
+  replicas       An odd number up to 9. Groups get or lose replicas. It is
                  refused if there are too few nodes, or too little room.
   groups         auto: the cluster adds and removes groups as nodes and data
                  come and go. fixed: only "flotilla group" does.
@@ -87,7 +85,7 @@ and does not wait for the copies that follow from it, unless you use --wait.
 			}
 			settings, err := admin.CallSettings(c.Context(), &g.Cluster, flotillav1.SettingsClient.SetSetting, r)
 			if err != nil {
-				return explainUnknownSetting(err, r.Name)
+				return err
 			}
 			fmt.Fprintf(c.OutOrStdout(), "%s is %s\n", r.Name, cli.PlainText(toSettingsJSON(settings)[r.Name]))
 			pursueSetting(g, r.Name, toSettingsJSON(settings)[r.Name])
@@ -96,21 +94,6 @@ and does not wait for the copies that follow from it, unless you use --wait.
 	}
 	cli.AddYesFlag(command)
 	return cli.AsOrder(g, command, "replicas, leaders and groups follow the setting")
-}
-
-// explainUnknownSetting replaces the refusal of an earlier release, which takes a later setting for a typo. It returns
-// other errors unchanged.
-func explainUnknownSetting(err error, name string) error {
-	if !storedtext.LacksSetting(err.Error(), name) {
-		return err
-	}
-	switch name {
-	case "verify-every":
-		return verify.ErrTooOld
-	case "copy-min-rate", "notify-keyspace-events":
-		return fmt.Errorf("%s needs feature level 8: upgrade all nodes to release 0.8.0 or later, and run flotilla upgrade finish", name)
-	}
-	return err
 }
 
 // pursueSetting makes --wait wait for the work that follows from the new value of a setting.

@@ -19,7 +19,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
-	levels "github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 func newShardMoveCommand(g *cli.Globals) *cobra.Command {
@@ -132,29 +131,8 @@ func orderShards(c *cobra.Command, g *cli.Globals, plan planfile.Plan, dryRun bo
 	moves := report.ConvertAll(g.Order.Shards, func(shard uint64) *flotillav1.MoveShardRequest {
 		return &flotillav1.MoveShardRequest{Shard: shard, ToGroup: plan[shard]}
 	})
-	r := &flotillav1.ChangeClusterRequest{DryRun: dryRun}
-	switch {
-	case m.Level >= levels.Level6:
-		r.Change = &flotillav1.ChangeClusterRequest_MoveShards{MoveShards: &flotillav1.MoveShards{Shards: moves}}
-	case len(moves) > 1:
-		return needsLevel(levels.Level6, "an order for several shards", m)
-	case dryRun:
-		r.Change = &flotillav1.ChangeClusterRequest_MoveShard{MoveShard: moves[0]}
-	default:
-		moved, err := g.Cluster.MoveShard(c.Context(), moves[0])
-		if err == nil {
-			g.Order.Config, g.Order.Move = moved.ConfigNum, moved.MoveId
-			fmt.Fprintln(c.OutOrStdout(), describe(m, &flotillav1.ChangeClusterResponse{ConfigNum: moved.ConfigNum, MoveId: moved.MoveId}))
-		}
-		return err
-	}
+	r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_MoveShards{MoveShards: &flotillav1.MoveShards{Shards: moves}}, DryRun: dryRun}
 	return changeCluster(c, g, r, func(response *flotillav1.ChangeClusterResponse) string { return describe(m, response) })
-}
-
-// needsLevel refuses an order before it is sent. Nodes of earlier releases would take its dry run for an empty one.
-func needsLevel(level uint32, order string, m *flotillav1.ShardMap) error {
-	return fmt.Errorf("%s needs feature level %d, and the cluster has level %d: upgrade all nodes to release %s or later, and run flotilla upgrade finish",
-		order, level, max(1, m.Level), levels.Release(level))
 }
 
 // describeMoves says what an order has changed, given the map from before it.
@@ -207,7 +185,7 @@ reason to move them. "flotilla shard list" shows the pins.`,
 // shardList is what flotilla shard list shows.
 type shardList struct {
 	shards []*flotillav1.ShardStatus
-	// config is nil if the pins are unknown, because the config group has no leader or runs an earlier release.
+	// config is nil if the pins are unknown, because the config group has no leader.
 	config *flotillav1.Config
 }
 
@@ -227,9 +205,8 @@ func getShardList(ctx context.Context, g *cli.Globals, _ []string) (shardList, e
 	if trouble, _ := report.ConfigTrouble(s); err != nil || trouble != "" || s.ConfigNum == 0 {
 		return list, err
 	}
-	if config, _ := admin.Call(ctx, &g.Cluster, flotillav1.ClusterClient.GetConfig, new(flotillav1.GetConfigRequest)); config.GetPins() != nil {
-		list.config = config
-	}
+	// The list is useful without the pins.
+	list.config, _ = admin.Call(ctx, &g.Cluster, flotillav1.ClusterClient.GetConfig, new(flotillav1.GetConfigRequest))
 	return list, nil
 }
 

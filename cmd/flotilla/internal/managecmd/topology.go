@@ -2,7 +2,6 @@ package managecmd
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 
 	"github.com/spf13/cobra"
@@ -23,9 +22,6 @@ func changeCluster(c *cobra.Command, g *cli.Globals, r *flotillav1.ChangeCluster
 		return err
 	}
 	if r.DryRun {
-		if response.Foresight == nil {
-			return errors.New("this node's version does not support --dry-run: ask an upgraded node with --server")
-		}
 		response.Foresight.Steps = nil
 		forecast := cli.ToForesightJSON(response.Foresight)
 		g.Order.Forecast = &forecast
