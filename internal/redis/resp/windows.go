@@ -66,9 +66,9 @@ func (p *pipe) startInWindow(r *request, bytes int, limit time.Duration) {
 	began, failuresBefore := time.Now(), window.failures.Load()
 	ctx, cancel := context.WithTimeout(context.Background(), memoryWaitMax)
 	defer cancel()
-	leave, err := owner.Enter(ctx, &window.Window, bytes)
+	leave, err := owner.Enter(ctx, &window.WriteWindow, bytes)
 	if err != nil && owner.Gone() {
-		leave, err = owner.Enter(ctx, &window.Window, bytes)
+		leave, err = owner.Enter(ctx, &window.WriteWindow, bytes)
 	}
 	if err != nil {
 		r.answered(&flotillav1.Response{Code: flotillav1.Code_BUSY, Message: err.Error()}, nil)
