@@ -16,7 +16,7 @@ import (
 
 // startNodeAtLevel starts a node whose build supports feature levels up to highest.
 func startNodeAtLevel(t *testing.T, id raft.NodeID, highest uint32, log *bytes.Buffer) (*testNode, *protocol.Levels) {
-	levels := protocol.NewLevels(highest, 1 /* prepared */, func(uint32) error { return nil })
+	levels := protocol.NewLevels(highest, 8 /* prepared */, func(uint32) error { return nil })
 	return startNode(t, nodeSpec{id: id, editOptions: func(o *Options) {
 		o.Levels = levels
 		o.Timing.RefusedPause = time.Millisecond
@@ -24,24 +24,24 @@ func startNodeAtLevel(t *testing.T, id raft.NodeID, highest uint32, log *bytes.B
 	}}), levels
 }
 
-// TestPreparedNodesLeaveOlderBuilds prepares a node for feature level 2, which
+// TestPreparedNodesLeaveOlderBuilds prepares a node for feature level 9, which
 // makes it require that level. The node must immediately stop exchanging
-// messages with a build that supports only level 1, although their streams are
+// messages with a build that supports only level 8, although their streams are
 // open. Streams to other nodes must stay open.
 func TestPreparedNodesLeaveOlderBuilds(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		// Read each log only after its node has stopped.
 		var logs [3]bytes.Buffer
-		a, levels := startNodeAtLevel(t, 1 /* id */, 2 /* highest */, &logs[0])
-		oldNode, _ := startNodeAtLevel(t, 2 /* id */, 1 /* highest */, &logs[1])
-		newNode, _ := startNodeAtLevel(t, 3 /* id */, 2 /* highest */, &logs[2])
+		a, levels := startNodeAtLevel(t, 1 /* id */, 9 /* highest */, &logs[0])
+		oldNode, _ := startNodeAtLevel(t, 2 /* id */, 8 /* highest */, &logs[1])
+		newNode, _ := startNodeAtLevel(t, 3 /* id */, 9 /* highest */, &logs[2])
 		introduce(t, a, oldNode, newNode)
 		awaitUp(t, a, oldNode, newNode)
 		a.Send(oldNode.id, []raft.Message{numberedMessage(1)})
 		oldNode.Send(a.id, []raft.Message{numberedMessage(1)})
-		wait.For(t, "messages arrive at level 1", func() bool { return a.messageCount(oldNode.id) == 1 && oldNode.messageCount(a.id) == 1 })
+		wait.For(t, "messages arrive at level 8", func() bool { return a.messageCount(oldNode.id) == 1 && oldNode.messageCount(a.id) == 1 })
 
-		if err := levels.Prepare(2); err != nil {
+		if err := levels.Prepare(9); err != nil {
 			t.Fatal(err)
 		}
 		a.Send(oldNode.id, []raft.Message{numberedMessage(2)})
@@ -56,7 +56,7 @@ func TestPreparedNodesLeaveOlderBuilds(t *testing.T) {
 		}
 		for i, n := range []*testNode{a, oldNode, newNode} {
 			n.stop()
-			const reason = "node 2 supports feature levels up to 1, but node 1 requires level 2: upgrade node 2 first, to release 0.2.0 or a later one"
+			const reason = "node 2 supports feature levels up to 8, but node 1 requires level 9: upgrade node 2 first, to release 0.9.0 or a later one"
 			want := 1
 			if n == newNode {
 				want = 0

@@ -13,7 +13,7 @@ import (
 
 // ownerPrefix, followed by the node's random ID, is the name of an empty file in the state directory. It ties that
 // directory to the log, which holds the node's identity. Without it, a node would serve the state of another cluster if
-// the replica IDs happen to match, and otherwise delete it as a leftover. Releases before 0.5.0 ignore the file.
+// the replica IDs happen to match, and otherwise delete it as a leftover. Directories from before 0.5.0 lack the file.
 const ownerPrefix = "OWNER-"
 
 var errOtherOwner = errors.New("belong to different nodes")
