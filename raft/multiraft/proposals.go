@@ -14,8 +14,8 @@ func (h *Host) Propose(g raft.GroupID, command []byte, done func(Result)) {
 	h.propose(g, command, done, true /* checkLimits */)
 }
 
-// ProposeUrgent is Propose without admission control: it is never refused with ErrBusy. It is for
-// commands that advance the group's time, change its members or move shards.
+// ProposeUrgent is Propose without admission control: it is never refused with ErrBusy. It is for the few commands that
+// must make progress under overload.
 func (h *Host) ProposeUrgent(g raft.GroupID, command []byte, done func(Result)) {
 	h.propose(g, command, done, false /* checkLimits */)
 }

@@ -23,7 +23,7 @@
 // # Terms
 //
 //   - The founders are the nodes with which a group began.
-//   - The roster is a node's list of the nodes that it knows, each with its directory ID, address and latest stamp.
+//   - The roster is a node's list of the nodes that it knows, with their directory IDs and addresses.
 //   - A greeting is the handshake in which two nodes compare their rosters.
 //   - A recovery lets a group that has lost its majority continue from one replica, the survivor. Its floor is a
 //     replica ID: the recovery excludes all replicas with lower IDs, except for the survivor.

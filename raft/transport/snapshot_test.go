@@ -489,14 +489,6 @@ func TestSnapshotRate(t *testing.T) {
 	})
 }
 
-// readInto returns a snapshot handler that stores the snapshot's data in *got.
-func readInto(got *[]byte) func(context.Context, raft.NodeID, SnapshotHeader, func() ([]byte, error)) error {
-	return func(_ context.Context, _ raft.NodeID, _ SnapshotHeader, next func() ([]byte, error)) (err error) {
-		*got, err = readAll(next)
-		return err
-	}
-}
-
 // Without ReuseChunks, a handler may keep the chunks. With it, their memory is reused, but each chunk stays intact
 // until the handler asks for the next one, even while later chunks arrive.
 func TestHowLongAChunkIsValid(t *testing.T) {
