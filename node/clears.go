@@ -7,21 +7,17 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/clears"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearlog"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearwire"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/node/internal/clock"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
-// newClearRecorder returns the recorder of the node's clears. Below feature level 7, they appear only in the log.
+// newClearRecorder returns the recorder of the node's clears.
 func (n *Node) newClearRecorder() *clearlog.Recorder {
 	clusterTime := clock.NewClusterTime(n.clusterClock)
 	return clearlog.NewRecorder(clearlog.Options{
 		Clock:       func() int64 { return clearlog.ClockOf(clusterTime.At(time.Now()), n.clock.Now()) },
 		ShareMoment: n.servers.pool.ShareMoment,
 		Report: func(ctx context.Context, all []clears.Clear) error {
-			if n.level() < protocol.Level7 {
-				return nil
-			}
 			_, err := shardctrler.NewClearsServer(n.ctrl).RecordClears(ctx, clearwire.Encode(all))
 			return err
 		},

@@ -57,7 +57,7 @@ func TestAnEtcdThatFillsUpGetsAWarningWithARemedy(t *testing.T) {
 	})
 }
 
-func TestEtcdSettingsOfLevel8(t *testing.T) {
+func TestEtcdSettings(t *testing.T) {
 	eachWithEtcdNode(t, map[string]func(*testing.T, testNode){"slow read": testEtcdSlowReadOutlastsCompactions,
 		"transactions": testEtcdLargeTransaction, "locks": testEtcdLocksWithTheSmallestTransactions})
 }

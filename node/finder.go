@@ -17,8 +17,7 @@ import (
 
 // serveFinder opens the finder port, at which clients for Redis Cluster and Sentinel discover the nodes. It
 // does so as soon as the node knows the ports of the other nodes, and serves the port until the Redis port
-// closes. Releases before 0.3.0 have no finder port, so another program may be using its number. The node
-// then runs without it, so that no upgrade fails.
+// closes. The operator has not chosen its number, so another program may be using it. The node then runs without it.
 func (n *Node) serveFinder(ctx context.Context, hasRestarted bool) {
 	base := redisbackend.Peers{View: n.view, Pings: n.transport.ForNode, GossipKnows: n.gossip.Knows, IsStopping: n.life.stopping.Load}
 	var peers resp.Peers = base

@@ -34,7 +34,7 @@ func (n *Node) level() uint32 {
 	if m == nil {
 		return protocol.Lowest
 	}
-	return min(max(m.Level, protocol.Lowest), n.levels.Prepared())
+	return min(m.Level, n.levels.Prepared())
 }
 
 // followLevel prepares the node for the feature level of a shard map. If this build is too

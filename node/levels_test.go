@@ -35,25 +35,25 @@ func formats(t *testing.T, dir string) (log, state string) {
 	return read("log"), read("state")
 }
 
-// TestPreparedLevels prepares a running node for level 2. The node remembers that after a restart.
+// TestPreparedLevels prepares a running node for level 9. The node remembers that after a restart.
 // If a crash has left only one store prepared, the next start prepares the other one.
 func TestPreparedLevels(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		n := cl.add()
 		dir := n.dir()
-		if got, want := n.levels.Range(), (protocol.Range{Current: protocol.Highest, Oldest: 1}); got != want {
+		if got, want := n.levels.Range(), (protocol.Range{Current: protocol.Highest, Oldest: protocol.Serving}); got != want {
 			t.Errorf("a new node has levels %+v, want %+v", got, want)
 		}
-		if log, state := formats(t, dir); log != "flotilla logstore 1" || state != "flotilla statestore 1" {
-			t.Errorf("a new node has the formats %q and %q, want level 1", log, state)
+		if log, state := formats(t, dir); log != "flotilla logstore 8\n(0.8.0)" || state != "flotilla statestore 8\n(0.8.0)" {
+			t.Errorf("a new node has the formats %q and %q, want level 8", log, state)
 		}
-		if err := n.levels.Prepare(2); err != nil {
+		if err := n.levels.Prepare(protocol.Level9); err != nil {
 			t.Fatal(err)
 		}
-		const log2, state2 = "flotilla logstore 2\n(0.2.0)", "flotilla statestore 2\n(0.2.0)"
+		const log9, state9 = "flotilla logstore 9\n(0.9.0)", "flotilla statestore 9\n(0.9.0)"
 		expectPrepared := func(when string) {
 			t.Helper()
-			if log, state := formats(t, dir); log != log2 || state != state2 || n.levels.Prepared() != 2 {
+			if log, state := formats(t, dir); log != log9 || state != state9 || n.levels.Prepared() != protocol.Level9 {
 				t.Errorf("%s: prepared for level %d, with the formats %q and %q", when, n.levels.Prepared(), log, state)
 			}
 		}
@@ -104,7 +104,7 @@ func TestABuildThatIsTooOldStops(t *testing.T) {
 		if err := cl.WaitFailure(0); err.Error() != want {
 			t.Errorf("the node ends with %v", err)
 		}
-		if log, _ := formats(t, dir); log != "flotilla logstore 1" {
+		if log, _ := formats(t, dir); log != "flotilla logstore 8\n(0.8.0)" {
 			t.Errorf("the log has the format %q, want it unchanged", log)
 		}
 	})

@@ -188,7 +188,7 @@ func (n *Node) open() error {
 		return err
 	}
 	if n.options.Zone != "" {
-		n.logger.Info("compression of messages to other zones, from feature level 7", traffic.CompressionVariable, compression)
+		n.logger.Info("compression of messages to other zones", traffic.CompressionVariable, compression)
 	}
 	n.metrics = metrics.New()
 	if n.options.TLS.Given() {

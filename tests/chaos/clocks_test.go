@@ -4,7 +4,6 @@ package chaos
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -14,7 +13,6 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/testkit/chaos"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
-	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
 // clockTest is a cluster with wrong clocks, and clients that must not be affected by them.
@@ -202,44 +200,6 @@ func TestClocksThatWereWrong(t *testing.T) {
 			t.Errorf("%s has expired an hour early", key)
 		}
 	}
-	s.cluster.MustVerify()
-}
-
-// TestAReleasedClientAfterWrongClocks checks that the client of release 0.1.0 can still write after a clock
-// correction, although it does not read the cluster's time from a refusal.
-func TestAReleasedClientAfterWrongClocks(t *testing.T) {
-	oldBinary := releases.All[0].Binary(t)
-	s := newClockTest(t, clusterOptions{ahead: 2 * time.Hour})
-	for _, ahead := range []time.Duration{2 * time.Hour, 0} {
-		s.setClocks(ahead)
-		for _, key := range s.keys {
-			if err := run(oldBinary + " put " + key + " old --server " + s.cluster.GRPC(1)); err != nil {
-				t.Errorf("with clocks %v ahead: %v", ahead, err)
-			}
-		}
-	}
-	s.cluster.MustVerify()
-}
-
-// TestClocksThatWereWrongBeforeTheUpgradeIsFinished corrects the clocks at feature level 1, where a group's time
-// cannot go back. Clients must learn that time from responses.
-func TestClocksThatWereWrongBeforeTheUpgradeIsFinished(t *testing.T) {
-	s := newClockTest(t, clusterOptions{binary: releases.All[0].Binary(t)})
-	s.cluster.Binary, s.cluster.binaries = binary, slices.Repeat([]string{binary}, len(s.cluster.Nodes))
-	for i, ahead := range []time.Duration{2 * time.Hour, 0} {
-		s.restart(ahead)
-		if i == 0 { // only some groups get writes while the clocks are ahead
-			s.must(s.redis[0].Set(t.Context(), s.keys[0], "x", 0).Err())
-			s.must(s.redis[0].Set(t.Context(), s.keys[1], "x", 0).Err())
-			continue
-		}
-		s.writeAll("at level 1, after the clocks were put right")
-		s.writeAll("at level 1, again")
-		if out := s.cluster.MustRun("upgrade", "status", "-o", "json"); !strings.Contains(out, `"level": 1,`) {
-			t.Errorf("the cluster is not at level 1:\n%s", out)
-		}
-	}
-	s.cluster.MustRun("upgrade", "finish")
 	s.cluster.MustVerify()
 }
 

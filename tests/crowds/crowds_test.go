@@ -16,7 +16,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/crowd"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
-	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
 var (
@@ -60,7 +59,6 @@ func testCrowd(t *testing.T, c crowd.Crowd) {
 	w := newWorld(t)
 	site, err := crowd.Open(w.ctx, crowd.Target{
 		Servers: w.Servers(), RESP: w.RESP(0), Etcd: w.Etcd(0), OtherRESP: w.RESP(len(w.Nodes) - 1),
-		OldBinary: func() string { return releases.All[3].Binary(t) },
 	})
 	if err != nil {
 		t.Fatal(err)

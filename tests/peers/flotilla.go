@@ -34,11 +34,8 @@ func startNodes(o options, dir string, s *system, flags func(c *processes.Cluste
 	c.Adjust = func(i int, args []string) []string { return slices.Concat(args, quietFlags, flags(c, i)) }
 	c.Bootstrap(3, cluster.Shape{})
 	c.Settle()
-	// From feature level 4 on, the planner would move some shards after half a minute, in the middle of
-	// whichever workload is running.
-	if c.Map().GetLevel() >= protocol.Level4 {
-		c.SetSetting("balancing", "off")
-	}
+	// The planner would move some shards after half a minute, in the middle of whichever workload is running.
+	c.SetSetting("balancing", "off")
 	for i := range c.Nodes {
 		s.servers = append(s.servers, c.Process(i))
 	}

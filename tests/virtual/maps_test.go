@@ -29,7 +29,7 @@ func (c countedConn) Read(b []byte) (int, error) {
 }
 
 // TestAMoveSendsLittleToAnIdleClient checks that an idle client receives few bytes when a shard moves, even if the
-// node that sent it the shard map has stopped. A client of release 0.3.0 must still get whole maps.
+// node that sent it the shard map has stopped. A plain gRPC client, which asks for no deltas, must get whole maps.
 func TestAMoveSendsLittleToAnIdleClient(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -50,7 +50,7 @@ func TestAMoveSendsLittleToAnIdleClient(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		oldClientStream, err := c.ClusterClient(0).WatchMap(t.Context(), &flotillav1.WatchMapRequest{AfterRevision: m.Revision})
+		plainStream, err := c.ClusterClient(0).WatchMap(t.Context(), &flotillav1.WatchMapRequest{AfterRevision: m.Revision})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -68,8 +68,8 @@ func TestAMoveSendsLittleToAnIdleClient(t *testing.T) {
 		}
 		received.Store(0)
 		checkMove("a move", 7)
-		if update, err := oldClientStream.Recv(); err != nil || update.Change != nil || len(update.Shards) != shards {
-			t.Errorf("an old client gets a map with %d shards (error %v), want the whole map", len(update.GetShards()), err)
+		if update, err := plainStream.Recv(); err != nil || update.Change != nil || len(update.Shards) != shards {
+			t.Errorf("a plain client gets a map with %d shards (error %v), want the whole map", len(update.GetShards()), err)
 		}
 		c.Stop(2)
 		checkMove("a move after the client's node has stopped", 8)

@@ -183,7 +183,7 @@ func TestALateRegistrationBringsNoOldAddressBack(t *testing.T) {
 		c.Bootstrap(1, cluster.Shape{Shards: 1, Groups: 1, Replicas: 1})
 		register := func(addr string) (replay func()) {
 			q := &v1.RegisterRequest{RandomId: strings.Repeat("0", 32), Name: "other", Addr: addr,
-				Protocol: protocol.Highest, OldestProtocol: protocol.Level1}
+				Protocol: protocol.Highest, OldestProtocol: protocol.Serving}
 			o, lastCtx := orderOf(v1.NewClusterClient, v1.ClusterClient.Register, q), t.Context()
 			if _, err := orders.Send(t.Context(), orders.New(), func(ctx context.Context) (proto.Message, error) {
 				lastCtx = ctx

@@ -159,8 +159,8 @@ func TestForwardedCommandsAreCounted(t *testing.T) {
 	})
 }
 
-// Clients of earlier releases would compute wrong shards.
-func TestSlotsRefuseOldClients(t *testing.T) {
+// A client that does not say that it knows all hashes would compute wrong shards.
+func TestSlotsRefuseClientsWithOneHash(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Bootstrap(1, cluster.Shape{Hash: "slots"})

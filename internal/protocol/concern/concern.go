@@ -60,8 +60,7 @@ const (
 	ArchiveLate Kind = "ArchiveLate"
 	SourceLag   Kind = "SourceLag"
 
-	// Other has no alert. It is the kind of warnings about options that do not fit the cluster, and of all warnings of
-	// releases up to 0.4.0.
+	// Other has no alert. It is the kind of warnings about options that do not fit the cluster.
 	Other Kind = "Other"
 )
 

@@ -12,6 +12,5 @@
 // Only a sender that is still waiting adopts a newer number, so a delayed duplicate is refused. The config group
 // stores its response under the order's ID. So if the response is lost, the next attempt gets the stored one.
 //
-// The sender is the flotilla command, or else the first node that gets the call. Below feature level 4, and in
-// releases up to 0.3.0, the leader ignores the header and carries out the first attempt.
+// The sender is the flotilla command, or else the first node that gets the call.
 package orders

@@ -13,7 +13,7 @@ type Dialer int
 const (
 	// OtherDialer does not use this package.
 	OtherDialer Dialer = iota
-	// FlotillaDialer is a Go client, a command, or a node of a release before 0.5.0.
+	// FlotillaDialer is a Go client or a command.
 	FlotillaDialer
 	// NodeDialer uses NodeDialOptions.
 	NodeDialer

@@ -4,9 +4,6 @@ import (
 	"context"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
@@ -20,8 +17,6 @@ import (
 const (
 	retryPauseMin = 50 * time.Millisecond
 	retryPauseMax = 500 * time.Millisecond
-	// oldNodePause applies to a node whose release lacks the service.
-	oldNodePause = 2 * time.Second
 )
 
 // peers listens to the other nodes. It is not safe for concurrent use.
@@ -82,31 +77,28 @@ func (p *peers) start(ctx context.Context, id raft.NodeID) (stop func()) {
 // keepListening opens a stream to a node, and a new one whenever that has ended.
 func (p *peers) keepListening(ctx context.Context, id raft.NodeID) {
 	for failures := 0; ; failures++ {
-		wasServed, err := p.listen(ctx, id)
-		if wasServed {
+		if p.listen(ctx, id) {
 			failures = 0
 		}
 		pause := backoff.Backoff{First: retryPauseMin, Max: retryPauseMax}.Delay(failures)
-		if status.Code(err) == codes.Unimplemented {
-			pause = oldNodePause
-		}
 		if tick.Sleep(ctx, pause) != nil {
 			return
 		}
 	}
 }
 
-func (p *peers) listen(ctx context.Context, id raft.NodeID) (wasServed bool, err error) {
+func (p *peers) listen(ctx context.Context, id raft.NodeID) (wasServed bool) {
 	node, _ := p.options.Maps.Current().Node(id)
 	if node.Addr == "" {
-		return false, nil
+		return false
 	}
 	conn, err := p.options.Dial(node.Addr)
 	if err != nil {
-		return false, err
+		return false
 	}
 	cluster, _ := p.options.Identity()
-	return p.table.Listen(ctx, id, conn, &flotillav1.WatchLeadersRequest{ClusterId: cluster, Local: true})
+	wasServed, _ = p.table.Listen(ctx, id, conn, &flotillav1.WatchLeadersRequest{ClusterId: cluster, Local: true}) // The caller retries.
+	return wasServed
 }
 
 // close stops listening. A later call of follow starts again.

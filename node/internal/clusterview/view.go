@@ -3,7 +3,6 @@ package clusterview
 import (
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -127,12 +126,6 @@ func (v *View) OnProbation(self raft.NodeID) bool {
 func (v *View) IsMoveHeld(id uint64) bool {
 	m := v.Map()
 	return m != nil && m.Holds.HasMove(id)
-}
-
-// CanHoldReplicas reports whether the cluster's feature level lets it hold the copies of replicas.
-func (v *View) CanHoldReplicas() bool {
-	m := v.Map()
-	return m != nil && m.Level >= protocol.Level6
 }
 
 // IsReplicaHeld reports whether the map holds the snapshot for a learner.

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -16,8 +15,6 @@ const (
 	confirmTimeout = time.Second
 	// responseMargin is the part of the caller's deadline that is reserved for sending the response.
 	responseMargin = 250 * time.Millisecond
-	// confirmPause is the polling interval for nodes of release 0.3.0, which respond without waiting for the revision.
-	confirmPause = 20 * time.Millisecond
 )
 
 // AwaitConfirmations waits until all nodes have stored the given revision of the users, and returns the names of those that
@@ -46,7 +43,7 @@ func (g *Guard) AwaitConfirmations(ctx context.Context, revision uint64) (names 
 	return names
 }
 
-// awaitRevision polls one node until it has the revision. It returns false if the node is unreachable, or if ctx ends.
+// awaitRevision waits until one node has the revision. It returns false if the node is unreachable, or if ctx ends.
 func (g *Guard) awaitRevision(ctx context.Context, n shardmap.Node, revision uint64) bool {
 	r := &flotillav1.GetUsersRequest{AwaitRevision: revision}
 	if n.ID == g.options.Self() {
@@ -54,21 +51,15 @@ func (g *Guard) awaitRevision(ctx context.Context, n shardmap.Node, revision uin
 		return users.GetRevision() >= revision
 	}
 	for _, conn := range g.options.Cluster.Conns(n.ID) {
-		for {
-			users, err := flotillav1.NewAccessClient(conn).GetUsers(ctx, r)
-			if users.GetRevision() >= revision {
-				return true
-			}
-			if err != nil || tick.Sleep(ctx, confirmPause) != nil {
-				break
-			}
+		if users, _ := flotillav1.NewAccessClient(conn).GetUsers(ctx, r); users.GetRevision() >= revision {
+			return true
 		}
 	}
 	return false
 }
 
 // outdatedNodes returns the names of the nodes whose revision of the users is not the latest. records[i] is nil if nodes[i]
-// did not respond. Nodes that report no revision, like those of release 0.3.0, are skipped.
+// did not respond. A node that has no users yet is skipped.
 func outdatedNodes(nodes []shardmap.Node, records []*flotillav1.AccessRecord) (names []string) {
 	latest := uint64(0)
 	for _, r := range records {

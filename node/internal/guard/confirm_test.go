@@ -57,7 +57,7 @@ func TestSuspendedUsers(t *testing.T) {
 }
 
 func TestOutdatedNodes(t *testing.T) {
-	nodes := []shardmap.Node{{Name: "old"}, {Name: "silent"}, {Name: "earlier release"}, {Name: "new"}}
+	nodes := []shardmap.Node{{Name: "old"}, {Name: "silent"}, {Name: "starting"}, {Name: "new"}}
 	got := outdatedNodes(nodes, []*v1.AccessRecord{{UsersRevision: 5}, nil, {}, {UsersRevision: 9}})
 	if !slices.Equal(got, []string{"old"}) {
 		t.Errorf("the outdated nodes are %q, want only old", got)

@@ -54,9 +54,9 @@ func (p pings) Silent(to raft.NodeID) bool { return p.w.isCut(p.self, to) }
 func (p pings) Ask(raft.NodeID)            {}
 func (p pings) Lateness() time.Duration    { return 0 }
 
-// newWorld starts a cluster. Node IDs begin at 1, so the node with ID i is w.nodes[i-1]. The nodes in oldNodes run a
-// release that has no relay service.
-func newWorld(t *testing.T, nodes int, oldNodes ...raft.NodeID) *world {
+// newWorld starts a cluster. Node IDs begin at 1, so the node with ID i is w.nodes[i-1]. The nodes in refusing
+// lack the relay service.
+func newWorld(t *testing.T, nodes int, refusing ...raft.NodeID) *world {
 	w := &world{T: t, shardMap: &shardmap.Map{ClusterID: "c"}, cut: make(map[[2]raft.NodeID]bool)}
 	var listeners []net.Listener
 	for i := range nodes {
@@ -82,7 +82,7 @@ func newWorld(t *testing.T, nodes int, oldNodes ...raft.NodeID) *world {
 		})
 		server := grpc.NewServer(append(wire.ServerOptions(), count)...)
 		healthv1.RegisterHealthServer(server, health.NewServer())
-		if !slices.Contains(oldNodes, n.id) {
+		if !slices.Contains(refusing, n.id) {
 			n.Register(server)
 		}
 		go server.Serve(l)
@@ -142,13 +142,13 @@ func (w *world) callHealth(conn *grpc.ClientConn) error {
 // that has the relay service and reaches the target.
 func TestAThirdNodeConnects(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		w := newWorld(t, 5 /* nodes */, 2 /* the ID of an old node */)
+		w := newWorld(t, 5 /* nodes */, 2 /* the node that refuses to relay */)
 		conn, route := w.connectTo(5, true /* resends */)
 		if err := w.callHealth(conn); err != nil || route.IsRelayed() {
 			t.Fatalf("without a cut link, a call returns %v and relayed is %t; want a direct call that succeeds", err, route.IsRelayed())
 		}
 		w.setCut(1, 5, true)
-		// Node 2 runs an old release, and node 3 loses its link too, so only node 4 can relay.
+		// Node 2 refuses, and node 3 loses its link too, so only node 4 can relay.
 		w.setCut(3, 5, true)
 		w.nodes[0].PeerDown(5)
 		time.Sleep(idleProbeDelay / 2)

@@ -2,11 +2,10 @@
 //
 // It works on the encoded messages of all gRPC calls between nodes, in both directions, so no service knows about it. The
 // shard map gives the zone for a peer's address. A caller puts its own address into the metadata of each call. The
-// decision is made for each message, so open streams follow a new feature level or zone.
+// decision is made for each message, so open streams follow a new zone.
 //
 // A message is compressed if all of this holds, and package compression finds it worthwhile:
 //
-//   - The cluster has feature level 7, so every node can expand it.
 //   - Both nodes have a zone, and the zones differ.
 //   - The peer is on another machine, as far as its address shows.
 //   - The sender's operator has not turned compression off.

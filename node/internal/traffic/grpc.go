@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/node/internal/compression"
 )
 
-// addrHeader is the key of the metadata with the caller's Options.Addr. Nodes before 0.7.0 do not send it.
+// addrHeader is the key of the metadata with the caller's Options.Addr.
 const addrHeader = "flotilla-node-addr-bin"
 
 // expandingCodec also decodes compressed messages.

@@ -7,7 +7,6 @@ import (
 
 	"google.golang.org/grpc/mem"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/node/internal/compression"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -54,7 +53,7 @@ func New(o Options) (*Peers, error) {
 // Update takes the feature level and the zones from a shard map.
 func (p *Peers) Update(m *shardmap.Map) {
 	own := p.options
-	isOn := m.Level >= protocol.Level7 && own.Compression != "off"
+	isOn := own.Compression != "off"
 	byAddr := make(map[string]peer, len(m.Nodes))
 	for _, n := range m.Nodes {
 		if n.State == shardmap.NodeRemoved {

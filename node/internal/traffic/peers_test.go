@@ -8,7 +8,6 @@ import (
 	"google.golang.org/grpc/mem"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -33,20 +32,19 @@ func TestWhoGetsCompressedMessages(t *testing.T) {
 		change func(*Options, *shardmap.Map)
 		want   bool
 	}{
-		"another zone":          {func(*Options, *shardmap.Map) {}, true},
-		"turned on":             {func(o *Options, _ *shardmap.Map) { o.Compression = "on" }, true},
-		"turned off":            {func(o *Options, _ *shardmap.Map) { o.Compression = "off" }, false},
-		"an unfinished upgrade": {func(_ *Options, m *shardmap.Map) { m.Level = protocol.Level6 }, false},
-		"the same zone":         {func(o *Options, _ *shardmap.Map) { o.Zone = "b" }, false},
-		"no own zone":           {func(o *Options, _ *shardmap.Map) { o.Zone = "" }, false},
-		"no zone of the peer":   {func(_ *Options, m *shardmap.Map) { m.Nodes[0].Zone = "" }, false},
-		"a removed node":        {func(_ *Options, m *shardmap.Map) { m.Nodes[0].State = shardmap.NodeRemoved }, false},
-		"the same host":         {func(_ *Options, m *shardmap.Map) { m.Nodes[0].Addr = "n1:7010" }, false},
-		"loopback":              {func(_ *Options, m *shardmap.Map) { m.Nodes[0].Addr = "127.0.0.2:7000" }, false},
-		"localhost":             {func(_ *Options, m *shardmap.Map) { m.Nodes[0].Addr = "localhost:7000" }, false},
+		"another zone":        {func(*Options, *shardmap.Map) {}, true},
+		"turned on":           {func(o *Options, _ *shardmap.Map) { o.Compression = "on" }, true},
+		"turned off":          {func(o *Options, _ *shardmap.Map) { o.Compression = "off" }, false},
+		"the same zone":       {func(o *Options, _ *shardmap.Map) { o.Zone = "b" }, false},
+		"no own zone":         {func(o *Options, _ *shardmap.Map) { o.Zone = "" }, false},
+		"no zone of the peer": {func(_ *Options, m *shardmap.Map) { m.Nodes[0].Zone = "" }, false},
+		"a removed node":      {func(_ *Options, m *shardmap.Map) { m.Nodes[0].State = shardmap.NodeRemoved }, false},
+		"the same host":       {func(_ *Options, m *shardmap.Map) { m.Nodes[0].Addr = "n1:7010" }, false},
+		"loopback":            {func(_ *Options, m *shardmap.Map) { m.Nodes[0].Addr = "127.0.0.2:7000" }, false},
+		"localhost":           {func(_ *Options, m *shardmap.Map) { m.Nodes[0].Addr = "localhost:7000" }, false},
 	} {
 		o := Options{Addr: "n1:7000", Zone: "a"}
-		m := &shardmap.Map{Level: protocol.Level7, Nodes: []shardmap.Node{{Addr: "n2:7000", Zone: "b"}}}
+		m := &shardmap.Map{Nodes: []shardmap.Node{{Addr: "n2:7000", Zone: "b"}}}
 		test.change(&o, m)
 		p := newPeers(t, o)
 		before := send(p, m.Nodes[0].Addr)

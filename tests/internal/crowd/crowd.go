@@ -61,8 +61,6 @@ type Target struct {
 	Patience time.Duration
 	// OtherRESP is the Redis port at which messages are published to the crowd.
 	OtherRESP string
-	// OldBinary returns the path of the binary of release 0.4.0. Only the crowd "released" calls it.
-	OldBinary func() string
 }
 
 // Site is a target, with the clients that prepare and check the visits of crowds.

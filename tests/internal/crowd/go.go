@@ -1,11 +1,9 @@
 package crowd
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"os/exec"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -36,7 +34,6 @@ func goCrowds() []Crowd {
 		})},
 		slowGRPCReaders("slow", large),
 		slowGRPCReaders("transactions", large, &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte("{large}.read")}}}),
-		releasedClients(huge),
 		{Name: "connections", Size: 500, keyExists: keyExists, member: put(event)},
 		{Name: "watchers", Size: 500, member: withClient(runMirror),
 			trigger: func(s *Site) error { return errorOf(s.kv.Put(s.ctx, NewSetting, event)) }},
@@ -152,24 +149,4 @@ func (s *Site) locate(key string) (shard, group uint64, leader string, err error
 		}
 	}
 	return 0, 0, "", fmt.Errorf("group %d has no leader", group)
-}
-
-// releasedClients is a crowd of clients of 0.4.0, which do not know that a node can make them wait. All their
-// writes must succeed.
-func releasedClients(value []byte) Crowd {
-	var binary string
-	return Crowd{Name: "released", Size: 12, keyExists: keyExists,
-		prepare: func(s *Site) error {
-			binary = s.OldBinary()
-			return nil
-		},
-		member: func(m *member) error {
-			// Hundreds of threads would leave the nodes almost no processor time, even with the default of nice.
-			put := exec.CommandContext(m.Site.ctx, "nice", "-n", "19", binary, "put", m.key, "-", "--server", m.Servers[0], "--timeout", "10m")
-			put.Stdin = bytes.NewReader(value)
-			if output, err := put.CombinedOutput(); err != nil {
-				return fmt.Errorf("%w: %s", err, output)
-			}
-			return nil
-		}}
 }

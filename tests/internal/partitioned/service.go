@@ -1,5 +1,5 @@
 // Package partitioned runs a service on client/partition as real processes, and checks it. testdata/service is the
-// program of its workers and callers, which can also be built with release 0.6.0.
+// program of its workers and callers, which can also be built with earlier releases.
 //
 // Each caller reads and increments a counter of its own in each partition, through Directory.Dial. All processes keep
 // journals. [Service.Finish] checks in them that:
