@@ -30,7 +30,7 @@ func (n *Node) serveEtcd(maxClients int, sharedConns *semaphore.Weighted) error 
 		RosterFile: filepath.Join(n.options.DataDir, datadir.EtcdRosterFile),
 		Nodes:      n.etcdAddresses,
 		Ready:      n.readiness.Serves,
-		Refusal:    n.closures.Refusal,
+		Refusal:    n.closedState.Refusal,
 		HasQuorum:  func(id raft.GroupID) bool { return n.view.HasQuorum(id) && !n.view.IsMostlyDown(id) },
 		Observe:    n.metrics.ExportEtcdCalls(),
 		Clears:     n.servers.clears,

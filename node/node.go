@@ -102,7 +102,7 @@ type Node struct {
 	assignments *assignments.Follower
 	partners    *partners.Follower
 	readiness   *readiness.Tracker
-	closures    *closedstate.Tracker
+	closedState *closedstate.Tracker
 	pubsub      *pubsub.Hub
 	announcer   *announcer.Server
 
@@ -299,7 +299,7 @@ func (n *Node) openServices(identity logstore.Identity) {
 	n.gossip.Attach(neighbours.Parts{Controller: n.ctrl, Conns: n.connector.Calls, OnChange: n.assignments.Wake})
 	n.partners = partners.New(partners.Options{Self: n.view.Self, Maps: n.ctrl.Maps(), Host: n.host.Load, Pinger: n.transport.ForNode})
 	n.readiness = n.newReadiness()
-	n.closures = closedstate.New(closedstate.Options{
+	n.closedState = closedstate.New(closedstate.Options{
 		View:     n.view,
 		Groups:   n.kv,
 		Dial:     n.connector.Calls.Get,
@@ -311,7 +311,7 @@ func (n *Node) openServices(identity logstore.Identity) {
 		Identity:      n.view.IDs,
 		Map:           n.ctrl.Maps().Current,
 		Dial:          n.connector.Calls.Get,
-		RefusalReason: n.closures.Refusal,
+		RefusalReason: n.closedState.Refusal,
 	})
 	n.servers.cursors.Connect(n.pubsub)
 }

@@ -97,7 +97,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	flotillav1.RegisterAccessServer(s.grpc, s.guard)
 	s.served = shardctrler.NewServedShards(n.ctrl)
 	flotillav1.RegisterMigrationServer(s.grpc, shardkv.Migration{Server: n.kv, RecordServed: s.served.Record})
-	flotillav1.RegisterClosuresServer(s.grpc, n.closures)
+	flotillav1.RegisterClosuresServer(s.grpc, n.closedState)
 	flotillav1.RegisterLeadersServer(s.grpc, n.announcer)
 	n.kv.RegisterBackup(s.grpc, n.backupSource)
 	n.pubsub.Register(s.grpc)
@@ -156,7 +156,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 		Cursors:          cursors.HandleOf(s.cursors),
 		Changes:          backend,
 		Names:            backend,
-		Closure:          n.closures,
+		Closure:          n.closedState,
 		Clears:           clearlog.HandleOf(s.clears),
 		Version:          release(),
 		Logger:           n.logger,
@@ -173,7 +173,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	s.http = httpport.Serve(n.security.HTTPListener(httpLimiter), scrapes, n.readiness, httpport.Options{
 		Pages:     n.newConsole(limits.HTTP),
 		Protect:   func(next http.Handler) http.Handler { return s.guard.ProtectPage(pagePasswords, next) },
-		CheckOpen: n.closures.CheckOpen,
+		CheckOpen: n.closedState.CheckOpen,
 		Pprof:     n.options.Pprof,
 	}, n.logger)
 	if err := n.serveEtcd(limits.Etcd, spare); err != nil {
@@ -208,7 +208,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	n.life.run(s.history.Run)
 	n.life.run(s.groupWatch.Run)
 	n.life.run(s.health.Follow)
-	n.life.run(n.closures.Follow)
+	n.life.run(n.closedState.Follow)
 	n.life.run(s.clears.Run)
 	n.life.run(s.served.Run)
 	n.life.running.Go(func() {

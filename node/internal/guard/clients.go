@@ -40,16 +40,18 @@ const (
 	useNodeHost
 )
 
-// clientKey identifies a client. Door is the port that it uses: portGRPC or portRedis.
+// clientKey identifies a client.
 type clientKey struct {
-	Door, Name, Host string
-	Use              certificateUse `json:",omitempty"`
+	// Port is portGRPC or portRedis.
+	Port       string `json:"Door"`
+	Name, Host string
+	Use        certificateUse `json:",omitempty"`
 }
 
 // keyOf returns the key of a client with a certificate.
 func keyOf(port string, certificate *x509.Certificate, addr string) clientKey {
 	name := certificate.Subject.CommonName
-	key := clientKey{Door: port, Name: name[:min(len(name), limits.UserNameBytesMax)], Host: access.HostIn(addr), Use: useClient}
+	key := clientKey{Port: port, Name: name[:min(len(name), limits.UserNameBytesMax)], Host: access.HostIn(addr), Use: useClient}
 	if access.IsServerCertificate(certificate) {
 		key.Use = useServer
 	}
@@ -170,7 +172,7 @@ func (g *Guard) DecodeClients(encoded []byte) error {
 // mayBeNode reports whether the client needs no user, provided that a node has its common name.
 func (c *client) mayBeNode() bool {
 	switch {
-	case c.Door == portRedis:
+	case c.Port == portRedis:
 		// This port does not look at the hosts of a certificate.
 		return c.Use != useClient
 	case c.Use == useUnknown:
@@ -181,7 +183,7 @@ func (c *client) mayBeNode() bool {
 }
 
 func (c *client) toWire() *flotillav1.SeenClient {
-	w := &flotillav1.SeenClient{Door: c.Door, Name: []byte(c.Name), Host: c.Host, LastMs: c.Last.UnixMilli(), MayBeNode: c.mayBeNode()}
+	w := &flotillav1.SeenClient{Door: c.Port, Name: []byte(c.Name), Host: c.Host, LastMs: c.Last.UnixMilli(), MayBeNode: c.mayBeNode()}
 	if c.Use != useUnknown {
 		w.IsServer = new(c.Use != useClient)
 	}

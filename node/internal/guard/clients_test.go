@@ -146,7 +146,7 @@ func TestAClientWithTheCommonNameOfTheNodesIsNone(t *testing.T) {
 	ofNode, ofApp := certificateFor("flotilla", "n1.test"), certificateFor("flotilla", "app.svc")
 	status := func(w *world, c *x509.Certificate) { w.call(callFrom(c), v1.Cluster_GetStatus_FullMethodName, nil) }
 	stored := func(port string, needs permission) func(*world) {
-		return func(w *world) { w.clients.noteCall(clientKey{Door: port, Name: "flotilla"}, needs) }
+		return func(w *world) { w.clients.noteCall(clientKey{Port: port, Name: "flotilla"}, needs) }
 	}
 	for name, c := range map[string]struct {
 		call   func(*world)

@@ -186,7 +186,7 @@ func (c *caller) noteCall(id *identity, needed permission) {
 	case needed == needNothing, c.isOptional, c.login != nil:
 	case c.certificate == nil:
 		if id.unproven != nil && id.isBelowLevel9() && needed.needsPassword(c.method) {
-			c.guard.lenient.noteCall(clientKey{Door: portGRPC, Host: access.HostIn(c.addr)}, needed)
+			c.guard.lenient.noteCall(clientKey{Port: portGRPC, Host: access.HostIn(c.addr)}, needed)
 		}
 	case c.claimsNode && (id.isNode || id.mayJoin):
 	case id.shardMap == nil && c.isServer():

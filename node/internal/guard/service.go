@@ -165,7 +165,7 @@ func mergeClients(seen []*flotillav1.SeenClient) (all []*flotillav1.SeenClient) 
 	slices.SortStableFunc(seen, func(a, b *flotillav1.SeenClient) int { return cmp.Compare(b.LastMs, a.LastMs) })
 	byKey := make(map[clientKey]*flotillav1.SeenClient)
 	for _, c := range seen {
-		key := clientKey{Door: c.Door, Name: string(c.Name), Host: c.Host}
+		key := clientKey{Port: c.Door, Name: string(c.Name), Host: c.Host}
 		if byKey[key] == nil {
 			byKey[key] = c
 			all = append(all, c)

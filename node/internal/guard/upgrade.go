@@ -16,7 +16,7 @@ func (g *Guard) ClientsWithoutUser() (all []*flotillav1.SeenClient) {
 	}
 	t := g.options.Users.Table()
 	// If rights are enforced, the gRPC port already refuses certificates that name no user.
-	isRefused := func(c client) bool { return t.Enforced && c.Door != portRedis && t.UserOfCommonName(c.Name) == nil }
+	isRefused := func(c client) bool { return t.Enforced && c.Port != portRedis && t.UserOfCommonName(c.Name) == nil }
 	seen := slices.DeleteFunc(g.clients.snapshot().Clients, isRefused)
 	seen = append(seen, g.lenient.snapshot().Clients...)
 	slices.SortFunc(seen, func(a, b client) int { return b.Last.Compare(a.Last) })
@@ -46,5 +46,5 @@ func (g *Guard) isServedWithoutUser(t *access.Table, c client) bool {
 	if c.Name != access.Default && t.User(c.Name) != nil {
 		return false
 	}
-	return c.Door != portRedis || g.options.RedisPasswords.Accepts(t, t.User(access.Default), access.Password{})
+	return c.Port != portRedis || g.options.RedisPasswords.Accepts(t, t.User(access.Default), access.Password{})
 }

@@ -114,6 +114,6 @@ func (o Options) awaitWholeReplicas(ctx context.Context, identity logstore.Ident
 	o.States.Logger.Warn("the state is damaged; asking the other nodes for whole replicas", "error", damage)
 	ctx, cancel := context.WithTimeout(ctx, WaitMax)
 	defer cancel()
-	s := survey{self: identity.Node, shardMap: lastMap, dial: o.Dial, open: starts}
+	s := replicaSearch{self: identity.Node, shardMap: lastMap, dial: o.Dial, open: starts}
 	return s.run(ctx)
 }

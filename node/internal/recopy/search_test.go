@@ -67,7 +67,7 @@ func TestWhichReplicasCanReplaceAState(t *testing.T) {
 			other := &otherNode{shardMap: twoNodeMap(), replica: &flotillav1.LocalReplica{ReplicaId: 2, Applied: 5, LastIndex: 10, LastTerm: 4}}
 			other.shardMap.Revision++
 			test.change(other)
-			s := survey{
+			s := replicaSearch{
 				self: 1, shardMap: twoNodeMap(),
 				dial: func(string) (grpc.ClientConnInterface, error) { return other, nil },
 				open: []logStart{{replica: raft.ReplicaKey{Group: 3, Replica: 1}, index: 10, term: 4}},

@@ -53,8 +53,8 @@ func canReplace(other *flotillav1.LocalReplica, start logStart) bool {
 	return isWhole && raft.Index(other.GetLastIndex()) >= start.index && raft.Term(other.GetLastTerm()) >= start.term
 }
 
-// survey looks for a whole replica of each group on other nodes.
-type survey struct {
+// replicaSearch looks for a whole replica of each group on other nodes.
+type replicaSearch struct {
 	self raft.NodeID
 	dial func(addr string) (grpc.ClientConnInterface, error)
 	// shardMap is the newest map so far.
@@ -64,7 +64,7 @@ type survey struct {
 }
 
 // run asks in rounds until each group has a whole replica, or ctx ends.
-func (s *survey) run(ctx context.Context) error {
+func (s *replicaSearch) run(ctx context.Context) error {
 	for {
 		nodes := s.reachNodes(ctx)
 		s.dropRetiredGroups(ctx, nodes)
@@ -84,7 +84,7 @@ func (s *survey) run(ctx context.Context) error {
 
 // reachNodes asks all other nodes for their maps at once, and keeps the newest. It returns the nodes that have answered
 // with a map of this cluster.
-func (s *survey) reachNodes(ctx context.Context) map[raft.NodeID]flotillav1.ClusterClient {
+func (s *replicaSearch) reachNodes(ctx context.Context) map[raft.NodeID]flotillav1.ClusterClient {
 	nodes := s.shardMap.Nodes
 	clients, maps := make([]flotillav1.ClusterClient, len(nodes)), make([]*shardmap.Map, len(nodes))
 	var calls sync.WaitGroup
@@ -112,7 +112,7 @@ func (s *survey) reachNodes(ctx context.Context) map[raft.NodeID]flotillav1.Clus
 }
 
 // askMap returns nil if the node does not answer, or belongs to another cluster.
-func (s *survey) askMap(ctx context.Context, node flotillav1.ClusterClient, request *flotillav1.GetMapRequest) *shardmap.Map {
+func (s *replicaSearch) askMap(ctx context.Context, node flotillav1.ClusterClient, request *flotillav1.GetMapRequest) *shardmap.Map {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	encoded, err := node.GetMap(ctx, request)
@@ -128,7 +128,7 @@ func (s *survey) askMap(ctx context.Context, node flotillav1.ClusterClient, requ
 
 // dropRetiredGroups forgets the groups that no longer exist. Only the config group can tell, because any other map may
 // be older than the group.
-func (s *survey) dropRetiredGroups(ctx context.Context, nodes map[raft.NodeID]flotillav1.ClusterClient) {
+func (s *replicaSearch) dropRetiredGroups(ctx context.Context, nodes map[raft.NodeID]flotillav1.ClusterClient) {
 	isUnlisted := func(start logStart) bool {
 		_, isListed := s.shardMap.Group(start.replica.Group)
 		return !isListed
@@ -146,7 +146,7 @@ func (s *survey) dropRetiredGroups(ctx context.Context, nodes map[raft.NodeID]fl
 }
 
 // hasWholeReplica asks the other voters of a group. It removes a node that does not answer from nodes.
-func (s *survey) hasWholeReplica(ctx context.Context, nodes map[raft.NodeID]flotillav1.ClusterClient, start logStart) bool {
+func (s *replicaSearch) hasWholeReplica(ctx context.Context, nodes map[raft.NodeID]flotillav1.ClusterClient, start logStart) bool {
 	group, _ := s.shardMap.Group(start.replica.Group)
 	for _, member := range group.Members {
 		node, isReached := nodes[member.Node]
