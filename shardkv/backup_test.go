@@ -9,7 +9,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
-	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
 // TestVersionsHaveRoomAfterARestore checks that a restore cannot start versions too high, because a version
@@ -26,7 +25,6 @@ func TestVersionsHaveRoomAfterARestore(t *testing.T) {
 // time) than the one that its client sends, even if the group's clock is behind that moment.
 func TestAWriteNeverGetsAnEarlierMomentThanItsClientSent(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
-		b.host.commit(machine.EncodeCommand(&machine.RaiseLevel{Level: 2}))
 		write := func(clientLead time.Duration) (sentMoment, groupMoment int64, commands int) {
 			entriesBefore := b.host.committedEntries()
 			q := newRequest(wirePut(keyIn(0), "v"))
@@ -115,7 +113,6 @@ func TestTheLogShowsWhetherAGroupHasShards(t *testing.T) {
 		for _, shards := range [][]shardmap.ShardID{nil, {0}} {
 			b := newTestServer(t, testGroup, nil)
 			defer b.server.Close()
-			b.level.Store(2)
 			b.assignShards(shards...)
 			service := &backups{server: b.server, copies: func() Copies { return emptyLogHost{} }}
 			r, err := service.ReadLog(t.Context(), &flotillav1.ReadLogRequest{ClusterId: "cluster", Group: uint64(b.id)})

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -23,9 +22,7 @@ func (invalidRequestError) NoSpace() bool         { return false }
 func (invalidRequestError) Quarantined() bool     { return false }
 
 // evalContended runs a script that asks for fences from the start.
-func (b *testServer) evalContended(level uint32, keys ...string) {
-	b.level.Store(level)
-	time.Sleep(time.Second)
+func (b *testServer) evalContended(keys ...string) {
 	q := evalRequest("return redis.call('INCR', KEYS[2])", keys...)
 	q.Ops[0].GetRun().Contended = true
 	b.wantCode(b.do(q), flotillav1.Code_OK)
@@ -33,15 +30,13 @@ func (b *testServer) evalContended(level uint32, keys ...string) {
 
 func TestWhichBatchesHaveFences(t *testing.T) {
 	for name, test := range map[string]struct {
-		level      uint32
 		valueBytes uint64
 		refusal    error
 		want       string
 	}{
-		"small values":  {protocol.Level7, 1, nil, "fenced fetch, fenced commit, lift, lift"},
-		"level 6":       {protocol.Level6, 1, nil, "fetch, commit"},
-		"large values":  {protocol.Level7, 5 << 20, nil, "fenced fetch, lift, lift, fetch, commit"},
-		"invalid fetch": {protocol.Level7, 1, invalidRequestError{errors.New("too large")}, "fenced fetch, lift, lift, fetch, commit"},
+		"small values":  {1, nil, "fenced fetch, fenced commit, lift, lift"},
+		"large values":  {5 << 20, nil, "fenced fetch, lift, lift, fetch, commit"},
+		"invalid fetch": {1, invalidRequestError{errors.New("too large")}, "fenced fetch, lift, lift, fetch, commit"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
@@ -66,7 +61,7 @@ func TestWhichBatchesHaveFences(t *testing.T) {
 					}
 					return nil, err
 				}
-				b.evalContended(test.level, keyIn(2))
+				b.evalContended(keyIn(2))
 				if got := strings.Join(steps, ", "); got != test.want {
 					t.Errorf("the batch sent %q, want %q", got, test.want)
 				}
@@ -95,7 +90,7 @@ func TestASplitFetchTakesItsFencesInOrder(t *testing.T) {
 		for i := range keys {
 			keys[i] = fmt.Sprintf("%d{%s}", i, tags[i%2])
 		}
-		b.evalContended(protocol.Level7, keys...)
+		b.evalContended(keys...)
 		if len(sentAt) != 2 || !sentAt[1].After(sentAt[0]) {
 			t.Errorf("the fetches were sent at %v, want two, one after the other", sentAt)
 		}

@@ -27,7 +27,7 @@ func (b *batchRun) fetch() (isPending bool) {
 		return false
 	}
 	b.FetchCount++
-	if b.fences.ticket != 0 || (!b.fences.isGivenUp && b.NeedsFences(b.group.machine.level.Load())) {
+	if b.fences.ticket != 0 || (!b.fences.isGivenUp && b.NeedsFences()) {
 		b.fences.cover(s, missing)
 	}
 	b.fetchKeys(missing)

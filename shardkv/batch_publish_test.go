@@ -44,11 +44,8 @@ func withPublishingGroup(t *testing.T, test func(t *testing.T, g *publishingGrou
 		g.test = newTestServer(t, testGroup, nil, func(o *Options) { o.Publish = g.publish })
 		defer g.test.server.Close()
 		g.test.assignShards(0, 1)
-		g.test.level.Store(2)
-		time.Sleep(time.Second)
 		g.fakeHost = g.test.host
-		var host Host = g
-		g.test.server.host.Store(&host)
+		g.test.server.Attach(g)
 		test(t, g)
 	})
 }

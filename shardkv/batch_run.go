@@ -6,7 +6,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
@@ -100,9 +99,7 @@ func (b *batchRun) run() {
 	case len(result.DonePrograms) > 0 && b.Fetched != nil:
 		b.commitAcross(result.Entry, result.DonePrograms)
 	default:
-		if keys.Level() >= protocol.Level4 {
-			result.Entry.Basis = keys.basis
-		}
+		result.Entry.Basis = keys.basis
 		b.commitLocally(result.Entry, result.DonePrograms)
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -107,8 +108,6 @@ func newCrossGroupServer(t *testing.T) (*testServer, *otherGroups) {
 		}
 	})
 	b.assignShards(0, 1)
-	b.level.Store(2)
-	time.Sleep(time.Second)
 	return b, others
 }
 
@@ -278,6 +277,7 @@ func TestLargeBatches(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		b, _ := newCrossGroupServer(t)
 		defer b.server.Close()
+		b.server.host.Load().pieceBytes = limits.EntryBytesMax // So each batch is one entry.
 		entriesBefore := b.host.committedEntries()
 		// Occupy all script slots, so that the first program waits until the others have arrived.
 		for range batches.ConcurrentScriptsMax {

@@ -50,9 +50,6 @@ func (b *testServer) hasKey(shard shardmap.ShardID, key string) bool {
 // clocks five seconds later. Every client must still be able to write, also after restarts and shard moves.
 func TestAllClocksAreAheadForSeconds(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *testServer) {
-		a.level.Store(2)
-		b.level.Store(2)
-		w.waitUntil("both groups have the level", func() bool { return a.server.GroupLevel(a.id) == 2 && b.server.GroupLevel(b.id) == 2 })
 		id := machine.MigrationID(0)
 		move := func(source, target *testServer, shard shardmap.ShardID, generation uint64) {
 			id++
@@ -133,8 +130,6 @@ func TestAllClocksAreAheadForSeconds(t *testing.T) {
 // group. The shard's keys must survive, and the source must serve them until the target can.
 func TestAShardMovesToAGroupThatWasAhead(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *testServer) {
-		a.level.Store(2)
-		b.level.Store(2)
 		w.beginMove(b, a.id, 1 /* shard */, 1 /* id */, 1 /* generation */)
 		w.waitUntil("the target has a shard", func() bool { return b.shard(1).State == machine.ShardOwned && !b.isImporting(1) })
 		for n := range 50 {
@@ -164,14 +159,11 @@ func TestAShardMovesToAGroupThatWasAhead(t *testing.T) {
 	})
 }
 
-// TestARefusedClientReceivesTheTime checks that a client whose clock is wrong can write at feature level 1,
-// if it takes the time from the refusal.
+// TestARefusedClientReceivesTheTime checks that a client whose clock is wrong can write if it takes the time from
+// the refusal.
 func TestARefusedClientReceivesTheTime(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
-		b.host.clockSkew.Store(2 * time.Hour.Milliseconds())
-		b.do(newRequest(wirePut(keyIn(0), "v")))
-		b.host.clockSkew.Store(0)
-		for i, clockError := range []time.Duration{0, 90 * time.Second, -5 * time.Hour, 1000 * time.Hour} {
+		for i, clockError := range []time.Duration{25 * time.Hour, 1000 * time.Hour} {
 			c := newClient(t, uint64(i+1), time.Now().Add(clockError).UnixMilli())
 			r := b.wantCode(b.do(c.request(b, 0, wirePut(keyIn(0), "v"))), flotillav1.Code_SESSION_EXPIRED)
 			newClient(t, uint64(i+100), r.GetClockMs()).write(b, 0, wirePut(keyIn(0), "v"))
@@ -183,8 +175,6 @@ func TestARefusedClientReceivesTheTime(t *testing.T) {
 // minutes, and that an idle group then writes nothing.
 func TestSessionsEndWhenClocksAgree(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
-		b.level.Store(2)
-		time.Sleep(time.Second)
 		c := newClient(t, 1, time.Now().UnixMilli())
 		q := c.request(b, 0, wireIncr(keyIn(0)))
 		b.wantCode(b.do(q), flotillav1.Code_OK)
@@ -220,8 +210,6 @@ func TestSessionsEndWhenClocksAgree(t *testing.T) {
 // expired. No client writes, so the leader has to remove them, and set the group's time back, on its own.
 func TestAnIdleGroupGetsRidOfExpiredKeys(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
-		b.level.Store(2)
-		time.Sleep(time.Second)
 		b.host.withLock(func() {
 			var puts []machine.Command
 			for i := range 5000 {

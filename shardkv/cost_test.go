@@ -38,7 +38,7 @@ func TestASimulationTimesNothing(t *testing.T) {
 }
 
 func TestEachCommandOfAFrameChargesItsOwner(t *testing.T) {
-	atLevel4(t, func(t *testing.T, w *txnGroups) {
+	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
 		s := w.participant.server
 		s.interpreter.Now = func() time.Time { // TIME takes a millisecond.
 			time.Sleep(time.Millisecond)

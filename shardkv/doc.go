@@ -57,9 +57,9 @@
 //
 // The server refuses a request with INVALID before it reaches the log if
 //   - a key is empty, longer than 65,535 bytes, or belongs to another shard,
-//   - a string is larger than 64 MiB, or 4 MiB below feature level 3,
+//   - a string is larger than 64 MiB,
 //   - the request has more than 80 MiB of keys and values, or more than 524,288 operations
-//     and compares; below feature level 3 more than 8 MiB or 16,384,
+//     and compares,
 //   - a time to live is negative, or an operation is unknown,
 //   - a transaction on several shards scans or clears a range of keys.
 //

@@ -149,12 +149,6 @@ func TestCommandsThatUndoTheirRequest(t *testing.T) {
 				t.Errorf("the refusal is %q, want %q in it", r.Message, reason)
 			}
 		}
-		b.level.Store(protocol.Level5)
-		for _, run := range []*flotillav1.Run{{MustSucceed: true}, {DryRun: true}, {ReplyDigest: make([]byte, 32)}} {
-			wantRefusal("upgrade finish", set(run))
-		}
-		b.level.Store(protocol.Level6)
-		time.Sleep(time.Second)
 		wantRefusal("SHA-256", set(&flotillav1.Run{ReplyDigest: make([]byte, 31)}))
 		wantRefusal("all commands", set(&flotillav1.Run{DryRun: true}), set(new(flotillav1.Run)))
 		wantRefusal("all commands", set(new(flotillav1.Run)), set(&flotillav1.Run{DryRun: true}))

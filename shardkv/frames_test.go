@@ -5,11 +5,9 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
 	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -95,19 +93,10 @@ func (c commandEncoder) encode(kind frame.Kind, name string, plainOp func(string
 	return encodeCommands(kind|c.programFlag, ops...)
 }
 
-func atLevel4(t *testing.T, test func(*testing.T, *txnGroups)) {
-	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
-		w.participant.level.Store(protocol.Level4)
-		w.home.level.Store(protocol.Level4)
-		time.Sleep(time.Second)
-		test(t, w)
-	})
-}
-
-// inBothKinds runs a test at feature level 4 twice: with frames of plain operations, and with frames of programs.
+// inBothKinds runs a test twice: with frames of plain operations, and with frames of programs.
 func inBothKinds(t *testing.T, test func(*testing.T, *txnGroups, commandEncoder)) {
 	for name, c := range map[string]commandEncoder{"operations": {}, "programs": {frame.Programs}} {
-		t.Run(name, func(t *testing.T) { atLevel4(t, func(t *testing.T, w *txnGroups) { test(t, w, c) }) })
+		t.Run(name, func(t *testing.T) { withTxnGroups(t, func(t *testing.T, w *txnGroups) { test(t, w, c) }) })
 	}
 }
 
@@ -181,7 +170,7 @@ func TestAnInvalidPartOfAFrameIsRefusedAlone(t *testing.T) {
 }
 
 func TestLargeValuesStayOutOfFrames(t *testing.T) {
-	atLevel4(t, func(t *testing.T, w *txnGroups) {
+	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
 		pagedKey, largeKey := keyIn(0), keyIn(1)
 		w.wantCode(w.do(w.numberedRequest(0, wirePut(pagedKey, strings.Repeat("v", 300<<10)))), flotillav1.Code_OK)
 		w.wantCode(w.do(w.numberedRequest(1, wirePut(largeKey, strings.Repeat("v", 20<<10)))), flotillav1.Code_OK)
@@ -201,7 +190,7 @@ func wireScript(code, key string) *flotillav1.Op {
 // TestScriptsInAFrameAreConfined checks that no script delays the other commands of its frame, and that a refused
 // script has no effect.
 func TestScriptsInAFrameAreConfined(t *testing.T) {
-	atLevel4(t, func(t *testing.T, w *txnGroups) {
+	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
 		const incr = "local n = redis.call('incr', KEYS[1]) "
 		var callers [][]byte
 		for _, code := range []string{
@@ -248,7 +237,7 @@ func (w *txnGroups) whileTheLogIsHeld(requests ...*flotillav1.Request) []*flotil
 // TestAConflictConcernsOneShard commits a plain write after a frame of programs has run, but before the frame's entry.
 // Only the command on the written shard must be refused.
 func TestAConflictConcernsOneShard(t *testing.T) {
-	atLevel4(t, func(t *testing.T, w *txnGroups) {
+	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
 		q := w.frameRequest(0, commandEncoder{frame.Programs}.incr(keyIn(0), keyIn(1)))
 		answers := w.whileTheLogIsHeld(w.numberedRequest(1, wirePut(keyIn(1), "10")), q)
 		if got := describeAnswers(q, answers[1]); got != "1 -" || w.readValue(1) != "10" {
@@ -263,7 +252,7 @@ func TestAConflictConcernsOneShard(t *testing.T) {
 func TestAFrameWaitsOnlyForQuickPrograms(t *testing.T) {
 	script := wireScript("return redis.call('incr', KEYS[1])", keyIn(1)) // This script might take long.
 	for firstOp, want := range map[*flotillav1.Op]string{wireRun("incr", keyIn(1)): "1 2", script: "1 -"} {
-		atLevel4(t, func(t *testing.T, w *txnGroups) {
+		withTxnGroups(t, func(t *testing.T, w *txnGroups) {
 			q := w.frameRequest(0, commandEncoder{frame.Programs}.incr(keyIn(0), keyIn(1)))
 			if got := describeAnswers(q, w.whileTheLogIsHeld(w.numberedRequest(1, firstOp), q)[1]); got != want {
 				t.Errorf("after %v the answers are %q, want %q", firstOp, got, want)
@@ -273,7 +262,7 @@ func TestAFrameWaitsOnlyForQuickPrograms(t *testing.T) {
 }
 
 func TestAFrameQueuesBehindNoSlowProgram(t *testing.T) {
-	atLevel4(t, func(t *testing.T, w *txnGroups) {
+	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
 		quickOp, script := wireRun("incr", keyIn(1)), wireScript("return redis.call('incr', KEYS[1])", keyIn(1))
 		requests := []*flotillav1.Request{w.numberedRequest(1, quickOp), w.numberedRequest(1, script)}
 		q := w.frameRequest(0, commandEncoder{frame.Programs}.incr(keyIn(0), keyIn(1)))
@@ -286,7 +275,7 @@ func TestAFrameQueuesBehindNoSlowProgram(t *testing.T) {
 // TestAnUnknownChangeToAUserHoldsUpNoOther sends a command that needs a revision of its user which the node has not seen
 // yet. That command must be refused, so that the other commands of the frame need not wait for the revision.
 func TestAnUnknownChangeToAUserHoldsUpNoOther(t *testing.T) {
-	atLevel4(t, func(t *testing.T, w *txnGroups) {
+	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
 		command := wireRun("incr", keyIn(0))
 		command.GetRun().User, command.GetRun().UserRevision = "app", 1<<40
 		userCommands := encodeCommands(frame.Writes|frame.Programs, command)
@@ -297,7 +286,7 @@ func TestAnUnknownChangeToAUserHoldsUpNoOther(t *testing.T) {
 // TestFramesThatWaitShareAnEntry checks that waiting frames are merged, so that a key that all nodes use costs two
 // entries, however many nodes send a frame at the same time.
 func TestFramesThatWaitShareAnEntry(t *testing.T) {
-	atLevel4(t, func(t *testing.T, w *txnGroups) {
+	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
 		entriesBefore, incr := w.participant.host.committedEntries(), commandEncoder{frame.Programs}.incr(keyIn(0))
 		requests := []*flotillav1.Request{w.frameRequest(0, incr), w.frameRequest(1, incr), w.frameRequest(0, incr)}
 		for i, r := range w.whileTheLogIsHeld(requests...) {

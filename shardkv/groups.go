@@ -60,7 +60,7 @@ type group struct {
 }
 
 // host returns the server's host, which must have been attached.
-func (g *group) host() Host { return *g.server.host.Load() }
+func (g *group) host() Host { return g.server.host.Load() }
 
 // leadership returns the group's term, and whether this node leads it.
 func (g *group) leadership() (raft.Term, bool) {
@@ -172,7 +172,7 @@ func (g *group) raiseMoment(moment int64) {
 
 // proposeMoment is raiseMoment without trust in the group's clock, which may step back a little before the next entry.
 func (g *group) proposeMoment(moment int64) {
-	if moment <= g.machine.moment.Load() || g.machine.level.Load() < protocol.Level2 {
+	if moment <= g.machine.moment.Load() {
 		return
 	}
 	// Hold the lock while proposing, so that a write that finds the moment already proposed

@@ -39,8 +39,8 @@ func (h spaceCheckingHost) Propose(g raft.GroupID, encoded []byte, done func(mul
 	h.Host.Propose(g, encoded, done)
 }
 
-// noSpace refuses a write for lack of disk space. It uses the code INVALID, because clients of every release know that
-// code, and none retries after it.
+// noSpace refuses a write for lack of disk space. It uses the code INVALID, because clients do not retry
+// after that.
 func noSpace(why string) *machine.Answer {
 	return &machine.Answer{Refused: machine.CodeInvalid, Message: why, NoSpace: true}
 }

@@ -58,7 +58,7 @@ func TestNoTimerTakesAShardBack(t *testing.T) {
 func TestNothingIsHandedOffWhileMuchIsLeft(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		key := keyIn(0)
-		a.wantCode(a.do(newRequest(wirePut(key, "v"))), flotillav1.Code_OK)
+		a.fillTwoPages()
 		w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
 			return q.Want != flotillav1.PullRequest_WANT_SCAN
 		})
@@ -92,7 +92,7 @@ func TestAnInterruptedReadBackDoesNotCountAsPassed(t *testing.T) {
 		b.server.stop()
 		var importer moves.Importer
 		status, _ := b.host.replica.machine.currentMoves().FindImport(0)
-		status.Record.Verification = machine.ByDigests
+		status.Import.Verified = false
 		next := func() moves.Action {
 			return importer.Next(time.Now().Add(time.Minute), moves.Target{ImportStatus: &status})
 		}
@@ -110,17 +110,13 @@ func TestAnInterruptedReadBackDoesNotCountAsPassed(t *testing.T) {
 // TestAClearBetweenCommitAndPublishIsNotTreatedAsDamage compares a page after a clear of all keys has reached the
 // store, but before the machine has published it. The difference must not count as damage.
 func TestAClearBetweenCommitAndPublishIsNotTreatedAsDamage(t *testing.T) {
-	serveTwo(t, func(w *twoGroups, a, b *testServer) {
-		a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
-		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
-			return b.shard(0).State == machine.ShardOwned
-		})
-		w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
-		w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
+	serveComparedMove(t, machine.ByPages, func(w *comparedMove) {
+		b := w.target
+		w.runUntilServed()
 		var importer moves.Importer
 		status, _ := b.host.replica.machine.currentMoves().FindImport(0)
 		next := func() moves.Action { return importer.Next(time.Now(), moves.Target{ImportStatus: &status}) }
-		items := []*flotillav1.MoveItem{{Kind: 'k', Name: []byte(keyIn(0)), There: true, Stored: encodeRecord(1, "v")}}
+		items := []*flotillav1.MoveItem{{Kind: 'k', Name: []byte(keyIn(0)), There: true, Stored: encodeRecord(1, "right")}}
 		r := &flotillav1.PullResponse{Frozen: true, Items: items, Checksum: wireform.ItemsChecksum(items)}
 		importer.OnResponse(time.Now(), next().Request, r)
 		page := next().PageToCompare

@@ -7,16 +7,17 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// raisePositions returns the positions of the RaiseLevel commands among all proposals.
+// raisePositions returns the positions among all proposals of the commands that raise the group to the highest level.
 func (h *fakeHost) raisePositions() (positions []int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for i, c := range h.commands {
-		if _, ok := c.(*machine.RaiseLevel); ok {
+		if raise, ok := c.(*machine.RaiseLevel); ok && raise.Level == protocol.Highest {
 			positions = append(positions, i)
 		}
 	}
@@ -29,11 +30,11 @@ func TestAGroupFollowsTheClusterLevel(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
 		entriesBefore := b.host.committedEntries()
 		time.Sleep(time.Minute)
-		if got := b.server.GroupLevel(b.id); got != 1 || b.host.committedEntries() != entriesBefore {
-			t.Fatalf("the group has level %d after %d entries, want level 1 and no entry", got, b.host.committedEntries()-entriesBefore)
+		if got := b.server.GroupLevel(b.id); got != protocol.Serving || b.host.committedEntries() != entriesBefore {
+			t.Fatalf("the group has level %d after %d entries, want its first level and no entry", got, b.host.committedEntries()-entriesBefore)
 		}
 		b.host.withLock(func() { b.host.leader = 0 })
-		b.level.Store(2)
+		b.level.Store(protocol.Highest)
 		time.Sleep(10 * time.Second)
 		if n := len(b.host.raisePositions()); n != 0 {
 			t.Fatalf("a follower proposed the level %d times, want 0", n)
@@ -45,8 +46,8 @@ func TestAGroupFollowsTheClusterLevel(t *testing.T) {
 		}
 		b.host.withLock(func() { b.host.err = nil })
 		time.Sleep(5 * time.Second)
-		if got := b.server.GroupLevel(b.id); got != 2 || b.host.committedEntries() != entriesBefore+1 {
-			t.Fatalf("the group has level %d after %d entries, want level 2 after 1 entry", got, b.host.committedEntries()-entriesBefore)
+		if got := b.server.GroupLevel(b.id); got != protocol.Highest || b.host.committedEntries() != entriesBefore+1 {
+			t.Fatalf("the group has level %d after %d entries, want the highest after 1 entry", got, b.host.committedEntries()-entriesBefore)
 		}
 		time.Sleep(time.Minute)
 		if b.host.committedEntries() != entriesBefore+1 {
@@ -59,25 +60,25 @@ func TestAGroupFollowsTheClusterLevel(t *testing.T) {
 }
 
 // TestAReplicaThatArrivesLateIsRaised adds a replica of a group at level 1 after all groups of the
-// node have level 2. This node becomes the group's leader only later.
+// node have the highest level. This node becomes the group's leader only later.
 func TestAReplicaThatArrivesLateIsRaised(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
-		b.level.Store(2)
+		b.level.Store(protocol.Highest)
 		time.Sleep(10 * time.Second)
-		if got := b.server.GroupLevel(b.id); got != 2 {
-			t.Fatalf("the group has level %d, want 2", got)
+		if got := b.server.GroupLevel(b.id); got != protocol.Highest {
+			t.Fatalf("the group has level %d, want the highest", got)
 		}
 		b.host.withLock(func() { b.host.leader = 0 })
 		lateReplica := newTestReplica(t, statestore.OpenModel(statestore.NewModel(), nil), testGroup, b.server.NewStateMachine(b.id))
 		b.host.withLock(func() { b.host.replica = lateReplica })
 		time.Sleep(5 * time.Second)
-		if got := b.server.GroupLevel(b.id); got != 1 {
+		if got := b.server.GroupLevel(b.id); got != protocol.Lowest {
 			t.Fatalf("the replica that arrived has level %d, want 1", got)
 		}
 		b.host.withLock(func() { b.host.leader = selfNode })
 		time.Sleep(5 * time.Second)
-		if got := b.server.GroupLevel(b.id); got != 2 {
-			t.Errorf("the group has level %d although this node leads it, want 2", got)
+		if got := b.server.GroupLevel(b.id); got != protocol.Highest {
+			t.Errorf("the group has level %d although this node leads it, want the highest", got)
 		}
 	})
 }
@@ -87,39 +88,10 @@ func TestANewGroupBeginsAtTheClusterLevel(t *testing.T) {
 	serveTwo(t, func(_ *twoGroups, _, _ *testServer) {
 		b := newTestServer(t, testGroup, nil)
 		defer b.server.Close()
-		b.level.Store(2)
+		b.level.Store(protocol.Highest)
 		b.assignShards(0)
-		if got := b.host.raisePositions(); !slices.Equal(got, []int{0}) || b.server.GroupLevel(b.id) != 2 {
-			t.Errorf("the level was proposed at the positions %v and is %d, want position 0 and level 2", got, b.server.GroupLevel(b.id))
-		}
-	})
-}
-
-// TestTypedWritesNeedLevel2 checks that a write which replicas of release 0.1.0 would apply differently stays out
-// of the log until the group has level 2.
-func TestTypedWritesNeedLevel2(t *testing.T) {
-	withServer(t, func(t *testing.T, b *testServer) {
-		key := keyIn(0)
-		hashPut := wirePut(key, "stored form")
-		hashPut.GetPut().Type = 1
-		splice := &flotillav1.Op{Op: &flotillav1.Op_Splice{Splice: &flotillav1.Splice{Key: []byte(key), Insert: []byte("x")}}}
-		writeInElseBranch := newRequest()
-		writeInElseBranch.Otherwise = []*flotillav1.Op{hashPut}
-		writeInElseBranch.Compares = []*flotillav1.Compare{{Target: flotillav1.Compare_ABSENT, Key: []byte(key)}}
-		writes := []*flotillav1.Request{newRequest(hashPut), newRequest(wireGet(key), splice), writeInElseBranch}
-
-		b.wantCode(b.do(newRequest(wirePut(key, "v"))), flotillav1.Code_OK)
-		writesBefore := b.host.proposedWrites()
-		for _, q := range writes {
-			b.wantCode(b.do(q), flotillav1.Code_BUSY)
-		}
-		if n := b.host.proposedWrites() - writesBefore; n != 0 {
-			t.Errorf("%d of the writes were proposed at level 1, want 0", n)
-		}
-		b.level.Store(2)
-		time.Sleep(10 * time.Second)
-		for _, q := range writes {
-			b.wantCode(b.do(q), flotillav1.Code_OK)
+		if got := b.host.raisePositions(); !slices.Equal(got, []int{0}) || b.server.GroupLevel(b.id) != protocol.Highest {
+			t.Errorf("the level was proposed at the positions %v and is %d, want position 0 and the highest", got, b.server.GroupLevel(b.id))
 		}
 	})
 }
@@ -128,7 +100,7 @@ func TestTypedWritesNeedLevel2(t *testing.T) {
 // is raised at various steps of the move. The target must reach that level before it activates the shard.
 func TestATargetFirstGetsTheLevelOfItsSource(t *testing.T) {
 	raise := func(b *testServer) {
-		b.host.commit(machine.EncodeCommand(&machine.RaiseLevel{Level: 2}))
+		b.host.commit(machine.EncodeCommand(&machine.RaiseLevel{Level: protocol.Highest}))
 	}
 	for _, test := range []struct {
 		name string
@@ -145,6 +117,7 @@ func TestATargetFirstGetsTheLevelOfItsSource(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			serveTwo(t, func(w *twoGroups, a, b *testServer) {
 				a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
+				a.fillTwoPages()
 				isRaised := test.targetHigher
 				if test.targetHigher {
 					raise(b)
@@ -159,8 +132,8 @@ func TestATargetFirstGetsTheLevelOfItsSource(t *testing.T) {
 				})
 				w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 				w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned && !b.isImporting(0) })
-				if got := b.server.GroupLevel(b.id); got != 2 {
-					t.Fatalf("the target has level %d, want 2", got)
+				if got := b.server.GroupLevel(b.id); got != protocol.Highest {
+					t.Fatalf("the target has level %d, want the highest", got)
 				}
 				raises := b.host.raisePositions()
 				if len(raises) != 1 {

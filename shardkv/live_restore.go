@@ -13,7 +13,6 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/flow/pace"
 	"github.com/flotilla-kv/flotilla/internal/keys/presence"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
@@ -62,14 +61,11 @@ func (l *liveRestore) InsertKeys(ctx context.Context, q *flotillav1.InsertKeysRe
 	if err != nil {
 		return nil, err
 	}
-	if g.machine.level.Load() < protocol.Level7 {
-		return nil, grpcstatus.Errorf(codes.FailedPrecondition, "group %d needs feature level %d for this: %s", g.id, protocol.Level7, upgradeAdvice)
-	}
 	c, err := insertCommand(q, server.options.sharding())
 	if err != nil {
 		return nil, grpcstatus.Error(codes.InvalidArgument, err.Error())
 	}
-	// The command of release 0.7.0 sends the keys of programs that have ended. It knows no better outcome than EXISTS.
+	// Drop the keys of locks and workers, as backups.Load does. A caller that sends them knows no better outcome than EXISTS.
 	isDropped := make([]bool, len(c.Parts))
 	var kept []machine.InsertPart
 	for i, p := range c.Parts {
@@ -79,7 +75,7 @@ func (l *liveRestore) InsertKeys(ctx context.Context, q *flotillav1.InsertKeysRe
 	}
 	c.Parts = kept
 	answer := make(chan *flotillav1.InsertKeysResponse, 1)
-	host := *server.host.Load()
+	host := server.host.Load()
 	host.Propose(g.id, machine.EncodeCommand(c), func(r multiraft.Result) { answer <- insertResponse(g, r, isDropped) })
 	r, err := await(ctx, server, answer)
 	if err != nil || r.GetCode() != flotillav1.Code_OK || server.options.Pacer == nil {

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
@@ -21,7 +20,6 @@ func (b *testServer) wantCommit(c machine.Command, want machine.Code) {
 
 // fillForLargeClear writes more keys with the prefix "k" to shard 0 than a move can record in one clear.
 func (b *testServer) fillForLargeClear() {
-	b.wantCommit(&machine.RaiseLevel{Level: protocol.Level7}, machine.CodeOK)
 	for batch := range 11 {
 		w := new(machine.Write)
 		for i := range 1000 {
@@ -83,7 +81,7 @@ func TestClearsCannotKeepAShardFromMoving(t *testing.T) {
 }
 
 func TestAVerificationHurriesForAClear(t *testing.T) {
-	serveVotedMove(t, protocol.Level7, func(m *votedMove) {
+	serveVotedMove(t, machine.ByDigests, func(m *votedMove) {
 		m.fillShard()
 		unblock := m.target.blockScans(scansMax)
 		defer unblock()

@@ -7,18 +7,11 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/flow/pace"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
 )
-
-// comparesReplicas reports whether moves compare the replicas of this group.
-func (g *group) comparesReplicas() bool {
-	s := g.server
-	return s.options.Compare != nil && max(s.clusterLevel(), g.machine.level.Load()) >= protocol.Level5
-}
 
 // compareReplicas continues to compare this replica's copy of a moving shard with those of the other replicas.
 // It calls done when the whole copy is confirmed, or after a bounded part of a large copy. If no majority has
@@ -93,13 +86,13 @@ func (p *pullRequest) wantsChanges() bool {
 // whenConfirmed calls the function proceed, which may take long, once a majority of the voters has confirmed
 // this replica's copy of the shard. Until then it responds with BUSY. It skips the comparison if the target asks for the
 // last changes after the hand-off, because no group serves the shard meanwhile. It also skips it if this replica knows
-// no such export, or if the group does not compare replicas.
+// no such export, or if Options.Compare is nil.
 func (p *pullRequest) whenConfirmed(proceed func()) {
 	export, known := p.export()
 	handedOff := export.Record.State == machine.ShardHandedOff
 	wantsChanges := p.wantsChanges()
 	isClientWaiting := handedOff && wantsChanges
-	if !known || isClientWaiting || !p.group.comparesReplicas() {
+	if !known || isClientWaiting || p.server.options.Compare == nil {
 		p.runSlow(proceed)
 		return
 	}

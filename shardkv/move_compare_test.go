@@ -24,6 +24,8 @@ import (
 type comparedMove struct {
 	*twoGroups
 	source, target *testServer
+	// isOld keeps both groups at the lowest feature level until the move begins.
+	isOld atomic.Bool
 	// isDisputed makes comparisons end without a majority.
 	isDisputed atomic.Bool
 
@@ -34,19 +36,32 @@ type comparedMove struct {
 	steps []string
 }
 
-func serveComparedMove(t *testing.T, level uint32, test func(m *comparedMove), optionChanges ...func(*Options)) {
+// serveComparedMove runs a test of a move with the given method. For machine.ByPages, the groups are as in an old data
+// directory: they serve only once the move has begun.
+func serveComparedMove(t *testing.T, method machine.Verification, test func(m *comparedMove), optionChanges ...func(*Options)) {
 	m := new(comparedMove)
+	m.isOld.Store(method == machine.ByPages)
 	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		m.twoGroups = w
 		m.source = a
 		m.target = b
-		for _, group := range []*testServer{a, b} {
-			group.level.Store(level)
-			w.waitUntil("the group has its level", func() bool { return group.server.GroupLevel(group.id) == level })
-		}
-		a.wantCode(a.do(newRequest(wirePut(keyIn(0), "right"))), flotillav1.Code_OK)
+		m.put(keyIn(0))
 		test(m)
-	}, append(optionChanges, func(o *Options) { o.Compare = m.compare })...)
+	}, append(optionChanges, func(o *Options) {
+		o.Compare = m.compare
+		clusterLevel := o.Level
+		o.Level = func() uint32 {
+			if m.isOld.Load() {
+				return protocol.Lowest
+			}
+			return clusterLevel()
+		}
+	})...)
+}
+
+// put writes a key at the source, even if that does not serve yet.
+func (m *comparedMove) put(key string) {
+	m.source.wantCommit(&machine.Write{Ops: []machine.Op{{Kind: machine.OpPut, Key: []byte(key), Value: []byte("right")}}}, machine.CodeOK)
 }
 
 // compare fakes Options.Compare. It takes two steps for the source's keys, and one step for any other range.
@@ -84,7 +99,22 @@ func (m *comparedMove) start(tamper func(*flotillav1.PullRequest, *flotillav1.Pu
 		tamper(q, r)
 		return false
 	})
+	if m.isOld.Load() {
+		m.source.wantCommit(&machine.MoveEntry{Kind: machine.MoveBeginExport, ID: 1, Generation: 1, Peer: m.target.id}, machine.CodeOK)
+		m.isOld.Store(false)
+		m.waitUntil("both groups are raised", func() bool {
+			return min(m.source.server.GroupLevel(m.source.id), m.target.server.GroupLevel(m.target.id)) == protocol.Serving
+		})
+	}
 	m.beginMove(m.target, m.source.id, 0 /* shard */, 1 /* id */, 1 /* generation */)
+}
+
+// runUntilServed begins the move, and drops the source's responses once the target serves the shard.
+func (m *comparedMove) runUntilServed() {
+	isServed := func() bool { return m.target.shard(0).State == machine.ShardOwned }
+	m.start(func(*flotillav1.PullRequest, *flotillav1.PullResponse) {})
+	m.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return isServed() })
+	m.waitUntil("the target serves the shard", isServed)
 }
 
 func (m *comparedMove) waitDone() {
@@ -117,8 +147,9 @@ func corruptPage(r *flotillav1.PullResponse) {
 }
 
 func TestAMoveComparesBeforeAndAfterItsPause(t *testing.T) {
-	for level, steps := range map[uint32]int{protocol.Level4: 0, protocol.Level5: 3} {
-		serveComparedMove(t, level, func(m *comparedMove) {
+	const steps = 3
+	for _, method := range []machine.Verification{machine.ByPages, machine.ByDigests} {
+		serveComparedMove(t, method, func(m *comparedMove) {
 			var hasCorrupted atomic.Bool
 			m.start(func(_ *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 				if r.Handed != nil && !hasCorrupted.Swap(true) {
@@ -135,7 +166,7 @@ func TestAMoveComparesBeforeAndAfterItsPause(t *testing.T) {
 }
 
 func TestNothingIsCopiedFromAnUnconfirmedLeader(t *testing.T) {
-	serveComparedMove(t, protocol.Level5, func(m *comparedMove) {
+	serveComparedMove(t, machine.ByPages, func(m *comparedMove) {
 		m.isDisputed.Store(true)
 		m.start(func(_ *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 			if len(r.Items) > 0 && m.isDisputed.Load() {
@@ -153,7 +184,7 @@ func TestNothingIsCopiedFromAnUnconfirmedLeader(t *testing.T) {
 // forced.
 func TestOldCopiesStayWithoutAMajority(t *testing.T) {
 	for _, unblock := range []func(*comparedMove){(*comparedMove).force, func(m *comparedMove) { m.isDisputed.Store(false) }} {
-		serveComparedMove(t, protocol.Level5, func(m *comparedMove) {
+		serveComparedMove(t, machine.ByPages, func(m *comparedMove) {
 			m.start(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 				if q.Want == flotillav1.PullRequest_WANT_SCAN && r.Frozen && r.Done {
 					m.isDisputed.Store(true)
@@ -170,7 +201,7 @@ func TestOldCopiesStayWithoutAMajority(t *testing.T) {
 // TestOldCopiesStayIfTheMajorityHasOtherData has a leader hand off a shard with a key that the majority lacks. Only the
 // digests show the difference.
 func TestOldCopiesStayIfTheMajorityHasOtherData(t *testing.T) {
-	serveComparedMove(t, protocol.Level5, func(m *comparedMove) {
+	serveComparedMove(t, machine.ByPages, func(m *comparedMove) {
 		repair := sync.OnceFunc(func() {
 			sourceReplica := m.source.host.replica
 			b := sourceReplica.replica.NewBatch()
@@ -201,7 +232,7 @@ func TestOldCopiesStayIfTheMajorityHasOtherData(t *testing.T) {
 // the hand-off. The source must first compare its replicas again. Without a majority, it takes the shard back.
 func TestASecondCopyNeedsASecondComparison(t *testing.T) {
 	for _, disputed := range []bool{false, true} {
-		serveComparedMove(t, protocol.Level5, func(m *comparedMove) {
+		serveComparedMove(t, machine.ByPages, func(m *comparedMove) {
 			m.start(func(_ *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 				if r.Frozen {
 					m.isDisputed.Store(disputed)
@@ -222,7 +253,7 @@ func TestASecondCopyNeedsASecondComparison(t *testing.T) {
 func TestBothGroupsCompareAgainIfTheirLeadersDiffer(t *testing.T) {
 	// After the hand-off, the source's pages are corrupt for this many rounds of comparison: one, or practically all.
 	for _, rounds := range []uint64{1, 99} {
-		serveComparedMove(t, protocol.Level5, func(m *comparedMove) {
+		serveComparedMove(t, machine.ByPages, func(m *comparedMove) {
 			m.start(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 				if r.Frozen && q.Round < rounds {
 					corruptPage(r)

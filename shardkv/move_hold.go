@@ -2,7 +2,6 @@ package shardkv
 
 import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
@@ -16,7 +15,7 @@ func (p *pullRequest) serveBacklog() {
 	case !known:
 		hasEnded, err := p.hasEnded()
 		p.answer(&flotillav1.PullResponse{Ended: hasEnded}, err)
-	case p.group.machine.level.Load() >= protocol.Level7 && moves.MustNotWait(&export):
+	case moves.MustNotWait(&export):
 		p.propose(machine.MoveCancelExport, func() { p.done(&flotillav1.PullResponse{Ended: true}) })
 	default:
 		bytes, err := machine.EstimateBacklog(p.group.replica, &export)

@@ -13,7 +13,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/flow/pace"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
@@ -52,7 +51,7 @@ func (b *testServer) hasPaused(action func()) bool {
 
 func TestAVoterHurriesForTheCatchUpAndForRoom(t *testing.T) {
 	for _, test := range []struct{ isUrgent, lacksDiskSpace, wantPause bool }{{wantPause: true}, {isUrgent: true}, {lacksDiskSpace: true}} {
-		serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+		serveVotedMove(t, machine.ByDigests, func(m *votedMove) {
 			m.fillShard()
 			unblock := m.source.blockScans(scansMax)
 			defer unblock()
@@ -75,7 +74,7 @@ func TestAVoterHurriesForTheCatchUpAndForRoom(t *testing.T) {
 }
 
 func TestAnUrgentDigestNeedsNoPlace(t *testing.T) {
-	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+	serveVotedMove(t, machine.ByDigests, func(m *votedMove) {
 		defer m.source.blockScans(scansMax)()
 		q := m.beginExport()
 		for _, q.Urgent = range []bool{false, true} {
@@ -90,7 +89,7 @@ func TestAnUrgentDigestNeedsNoPlace(t *testing.T) {
 
 // TestOnlyTheVoteOfTheCatchUpIsUrgent restarts the source's leader after the first copy, so that the catch-up needs a vote.
 func TestOnlyTheVoteOfTheCatchUpIsUrgent(t *testing.T) {
-	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+	serveVotedMove(t, machine.ByDigests, func(m *votedMove) {
 		m.start(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 			if q.Want == flotillav1.PullRequest_WANT_SCAN && r.Done {
 				m.source.host.withLock(func() { m.source.host.replica.restart(m) })
@@ -104,7 +103,7 @@ func TestOnlyTheVoteOfTheCatchUpIsUrgent(t *testing.T) {
 }
 
 func TestAVoterWhoseScanHangsAbstains(t *testing.T) {
-	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+	serveVotedMove(t, machine.ByDigests, func(m *votedMove) {
 		unblock := m.source.blockScans(scansMax)
 		defer unblock()
 		q := m.beginExport()
@@ -134,7 +133,7 @@ func TestASlowScanIsNotStalled(t *testing.T) {
 		time.Sleep(moves.ScanIdleMax / 2)
 		return false
 	}
-	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+	serveVotedMove(t, machine.ByDigests, func(m *votedMove) {
 		m.fillShard()
 		pacer := m.source.server.options.Pacer
 		began, q := time.Now(), m.beginExport()
@@ -156,7 +155,7 @@ func TestASlowScanIsNotStalled(t *testing.T) {
 
 func TestAMoveReportsALeaderWhoseScanHangs(t *testing.T) {
 	for _, isAtSource := range []bool{true, false} {
-		serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+		serveVotedMove(t, machine.ByDigests, func(m *votedMove) {
 			blocked := m.target
 			if isAtSource {
 				blocked = m.source
@@ -196,7 +195,7 @@ func (discardedState) Send(*flotillav1.StatePiece) error { return nil }
 
 func TestABackupHurriesIfTheDiskLacksRoom(t *testing.T) {
 	var lacksDiskSpace atomic.Bool
-	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+	serveVotedMove(t, machine.ByDigests, func(m *votedMove) {
 		m.fillShard()
 		copies := storeCopies{replica: m.source.host.replica.replica}
 		service := &backups{server: m.source.server, copies: func() Copies { return copies }, snapshotSlots: make(chan struct{}, 1)}
@@ -216,7 +215,7 @@ func TestABackupHurriesIfTheDiskLacksRoom(t *testing.T) {
 
 func TestAVerificationHurriesIfTheDiskLacksRoom(t *testing.T) {
 	for _, lacksDiskSpace := range []bool{false, true} {
-		serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+		serveVotedMove(t, machine.ByDigests, func(m *votedMove) {
 			m.fillShard()
 			unblock := m.target.blockScans(scansMax)
 			defer unblock()

@@ -11,7 +11,6 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/internal/flow/pace"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -67,14 +66,14 @@ func (s *Server) pull(q *flotillav1.PullRequest, runSlow func(func()), done func
 		done(&flotillav1.PullResponse{Code: flotillav1.Code_UNAVAILABLE, Message: s.noReplica(q.GetGroup()).Message})
 		return
 	case !g.leads() && q.GetWant() != flotillav1.PullRequest_WANT_BALLOT:
-		leader, _, _ := (*host).Leader(g.id)
+		leader, _, _ := host.Leader(g.id)
 		done(&flotillav1.PullResponse{Code: flotillav1.Code_NOT_LEADER, LeaderNode: uint64(leader.Node)})
 		return
 	case g.isBelowServing():
 		done(&flotillav1.PullResponse{Code: flotillav1.Code_BUSY, Message: errBelowServing.Error()})
 		return
 	}
-	p := &pullRequest{PullRequest: q, server: s, host: *host, group: g, runSlow: runSlow, done: done}
+	p := &pullRequest{PullRequest: q, server: s, host: host, group: g, runSlow: runSlow, done: done}
 	respondOK := func() { done(&flotillav1.PullResponse{}) }
 	switch q.GetWant() {
 	case flotillav1.PullRequest_WANT_CANCEL:
@@ -94,7 +93,7 @@ func (s *Server) pull(q *flotillav1.PullRequest, runSlow func(func()), done func
 	case flotillav1.PullRequest_WANT_SCAN, flotillav1.PullRequest_WANT_TOUCHED, flotillav1.PullRequest_WANT_HAND_OFF:
 		p.servePage()
 	default:
-		done(&flotillav1.PullResponse{Code: flotillav1.Code_INVALID, Message: "this version does not know what is asked for"})
+		done(&flotillav1.PullResponse{Code: flotillav1.Code_INVALID, Message: "this release does not know that kind of request"})
 	}
 }
 
@@ -142,7 +141,7 @@ func (p *pullRequest) whenCurrent(proceed func()) {
 // deleteCopy deletes the copy that was handed off, if a majority of the voters has the same
 // data that the target has begun to serve.
 func (p *pullRequest) deleteCopy() {
-	if p.GetForced() || !p.group.comparesReplicas() {
+	if p.GetForced() || p.server.options.Compare == nil {
 		p.commitDelete()
 		return
 	}
@@ -153,7 +152,7 @@ func (p *pullRequest) deleteCopy() {
 func (p *pullRequest) deleteIfDigestMatches() {
 	export, known := p.export()
 	digest, hasDigest := export.Export.Digest()
-	respondBusy := func() { p.busy("it computes the digest of its copy") }
+	respondBusy := func() { p.busy("the digest of the copy is not computed yet") }
 	switch {
 	case !known || export.Record.State != machine.ShardHandedOff || p.GetServed() == nil:
 		p.commitDelete() // There is no digest to compare, so the state machine decides.
@@ -186,11 +185,11 @@ func (p *pullRequest) busy(why string) {
 // answers with the page.
 func (p *pullRequest) handOff() {
 	if level := p.server.clusterLevel(); p.group.machine.level.Load() < level {
-		// At level 1 the target would take over this group's time, which may be wrong.
+		// The target follows the level of its source, and must not have to raise its own while nobody serves the shard.
 		p.busy(fmt.Sprintf("group %d first gets feature level %d", p.group.id, level))
 		return
 	}
-	if h, ok := (*p.server.host.Load()).(*pieceHost); ok && h.delaysHandOff(p.group.id) {
+	if p.server.host.Load().delaysHandOff(p.group.id) {
 		p.busy("the group carries out a large request")
 		return
 	}
@@ -241,10 +240,7 @@ func (p *pullRequest) readRest(earlierPage *flotillav1.PullResponse) {
 // propose commits an entry of the move, and calls onApplied when it is applied. Before that it calls each
 // function in onResult, whether the entry was committed or not.
 func (p *pullRequest) propose(kind machine.MoveKind, onApplied func(), onResult ...func()) {
-	c := &machine.MoveEntry{Kind: kind, Shard: shardmap.ShardID(p.GetShard()), ID: machine.MigrationID(p.GetMigration()), Generation: p.GetGeneration(), Peer: raft.GroupID(p.GetToGroup())}
-	if p.group.machine.level.Load() >= protocol.Level2 {
-		c.Moment = p.GetMoment()
-	}
+	c := &machine.MoveEntry{Kind: kind, Shard: shardmap.ShardID(p.GetShard()), ID: machine.MigrationID(p.GetMigration()), Generation: p.GetGeneration(), Peer: raft.GroupID(p.GetToGroup()), Moment: p.GetMoment()}
 	p.host.ProposeUrgent(p.group.id, machine.EncodeCommand(c), func(res multiraft.Result) {
 		for _, f := range onResult {
 			f()

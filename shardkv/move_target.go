@@ -120,7 +120,7 @@ func (s *Server) driveOnce(now time.Time) (wait time.Duration) {
 		for i := range imports {
 			id := moves.ImportID{Group: g.id, Shard: imports[i].Shard, Move: imports[i].Record.Migration}
 			ledImports[id] = true
-			wait = sooner(wait, s.driveImport(*host, g, id, now))
+			wait = sooner(wait, s.driveImport(host, g, id, now))
 		}
 	}
 	s.drivers.mu.Lock()
@@ -288,7 +288,7 @@ func (s *Server) Import(id raft.GroupID, number uint64, order *flotillav1.Import
 		c.Kind = machine.MoveCancelImport
 		c.Attempt = max(1, report.GetAttempt())
 	}
-	(*host).ProposeUrgent(id, machine.EncodeCommand(c), func(res multiraft.Result) {
+	host.ProposeUrgent(id, machine.EncodeCommand(c), func(res multiraft.Result) {
 		if res.Err != nil {
 			done(nil, res.Err)
 			return
@@ -364,12 +364,12 @@ func (s *Server) Settle(id raft.GroupID, number uint64, order *flotillav1.Settle
 		done(nil, multiraft.ErrNoGroup)
 		return
 	}
-	(*host).ReadIndex(id, multiraft.ReadOptions{}, func(_ raft.Index, err error) {
+	host.ReadIndex(id, multiraft.ReadOptions{}, func(_ raft.Index, err error) {
 		if err != nil {
 			done(nil, err)
 			return
 		}
-		s.background.run(func() { adoptTable(*host, g, machine.MigrationID(number), order, done) })
+		s.background.run(func() { adoptTable(host, g, machine.MigrationID(number), order, done) })
 	})
 }
 

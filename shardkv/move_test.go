@@ -81,6 +81,16 @@ func (w *twoGroups) beginMove(target *testServer, source raft.GroupID, shard sha
 	}
 }
 
+// fillTwoPages gives shard 0 more than one page. Otherwise the target of a move would ask for the hand-off right after the
+// first page, without a round of changes.
+func (b *testServer) fillTwoPages() {
+	b.Helper()
+	for _, suffix := range []string{"large1", "large2"} {
+		put := machine.Op{Kind: machine.OpPut, Key: []byte(taggedKey(suffix)), Value: make([]byte, moves.PageBytesDefault)}
+		b.wantCommit(plainWrite(0, put), machine.CodeOK)
+	}
+}
+
 func (b *testServer) shard(id shardmap.ShardID) machine.ShardRecord {
 	b.host.mu.Lock()
 	defer b.host.mu.Unlock()
@@ -155,8 +165,8 @@ func TestAShardMovesUnderItsWriters(t *testing.T) {
 		{"quiet", nil},
 		{"answers are lost", func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return rand.IntN(3) == 0 }},
 		{"a byte is flipped", func(_ *flotillav1.PullRequest, r *flotillav1.PullResponse) bool {
-			if len(r.GetItems()) > 0 && len(r.Items[0].Stored) > 0 && rand.IntN(2) == 0 {
-				r.Items[0].Stored[0] ^= 1
+			if len(r.GetPacked()) > 0 && rand.IntN(2) == 0 {
+				r.Packed[len(r.Packed)-1] ^= 1
 			}
 			return false
 		}},
@@ -217,10 +227,10 @@ func TestADamageThatPassesTheChecksumIsNotServed(t *testing.T) {
 				a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
 				attemptsToDamage := test.damagedAttempts
 				w.intercept(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) bool {
-					if q.Want == flotillav1.PullRequest_WANT_SCAN && len(r.GetItems()) > 0 && attemptsToDamage > 0 {
+					if q.Want == flotillav1.PullRequest_WANT_SCAN && len(r.GetPacked()) > 0 && attemptsToDamage > 0 {
 						attemptsToDamage--
-						r.Items[0].Stored[len(encodeRecord(0, ""))] ^= 1
-						r.Checksum = wireform.ItemsChecksum(r.Items)
+						r.Packed[len(r.Packed)-1] ^= 1 // This is the value.
+						r.Checksum = wireform.PageChecksum(r)
 					}
 					return false
 				})
@@ -247,6 +257,7 @@ func TestADamageThatPassesTheChecksumIsNotServed(t *testing.T) {
 func TestACancelledMoveStays(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
+		a.fillTwoPages()
 		w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
 			return q.Want == flotillav1.PullRequest_WANT_HAND_OFF || q.Want == flotillav1.PullRequest_WANT_TOUCHED
 		})
@@ -276,6 +287,7 @@ func TestAnEarlyRequestWaitsUntilTheTargetServesTheShard(t *testing.T) {
 			serveTwo(t, func(w *twoGroups, a, b *testServer) {
 				a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
 				delayEnd := time.Now().Add(test.delay)
+				a.fillTwoPages()
 				w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
 					return q.Want == flotillav1.PullRequest_WANT_TOUCHED && time.Now().Before(delayEnd)
 				})
@@ -387,6 +399,7 @@ func TestWritesFollowActivate(t *testing.T) {
 		gate := &gateHost{Host: b.host, kind: machine.MoveActivate}
 		b.server.Attach(gate)
 		var isHandOffDelayed atomic.Bool
+		a.fillTwoPages()
 		w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
 			return q.Want == flotillav1.PullRequest_WANT_TOUCHED && isHandOffDelayed.Load()
 		})
@@ -521,6 +534,8 @@ func TestHandOffFollowsRequests(t *testing.T) {
 			host := &slowHost{fakeHost: a.host}
 			defer host.pendingResults.Wait()
 			a.server.Attach(host)
+			a.fillTwoPages()
+			writesBefore := a.host.proposedWrites()
 			w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
 				if q.Want == flotillav1.PullRequest_WANT_TOUCHED {
 					a.wantCode(a.do(newRequest(wireIncr(keyIn(0)))), flotillav1.Code_OK)
@@ -528,8 +543,10 @@ func TestHandOffFollowsRequests(t *testing.T) {
 				return false
 			})
 			w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
-			for !a.server.handOffs.HasWaiting() {
-				time.Sleep(moves.HandOffWait / 100)
+			for began := time.Now(); !a.server.handOffs.HasWaiting(); time.Sleep(moves.HandOffWait / 100) {
+				if time.Since(began) > time.Second {
+					t.Fatal("no hand-off waits for a request")
+				}
 			}
 			startedAt, entriesBefore := time.Now(), a.host.committedEntries()
 			if hasRequest {
@@ -547,7 +564,7 @@ func TestHandOffFollowsRequests(t *testing.T) {
 			w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
 			q := newRequest(wireGet(keyIn(0)))
 			q.Group = uint64(otherGroup)
-			if r, n := b.wantCode(b.do(q), flotillav1.Code_OK), a.host.proposedWrites(); string(r.Results[0].Value) != fmt.Sprint(n) {
+			if r, n := b.wantCode(b.do(q), flotillav1.Code_OK), a.host.proposedWrites()-writesBefore; string(r.Results[0].Value) != fmt.Sprint(n) {
 				t.Errorf("after %d increments the key's value is %s, want the same number", n, r.Results[0].Value)
 			}
 		})
@@ -591,8 +608,8 @@ func TestAnOldStateSendsNoClientAway(t *testing.T) {
 	})
 }
 
-// TestWhatIsStoredIsReadBack damages the target's copy in the store. The damage must be found
-// before the source deletes its copy.
+// TestWhatIsStoredIsReadBack damages the target's copy in the store. The comparison of the pages must find that before the
+// source deletes its copy.
 func TestWhatIsStoredIsReadBack(t *testing.T) {
 	for _, test := range []struct {
 		name         string
@@ -608,13 +625,10 @@ func TestWhatIsStoredIsReadBack(t *testing.T) {
 		}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			serveTwo(t, func(w *twoGroups, a, b *testServer) {
-				a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"), wirePut(keyIn(0)+"{"+keyIn(0)+"}", "w"))), flotillav1.Code_OK)
-				w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
-					return b.shard(0).State == machine.ShardOwned
-				})
-				w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
-				w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
+			serveComparedMove(t, machine.ByPages, func(w *comparedMove) {
+				a, b := w.source, w.target
+				w.put(keyIn(0) + "{" + keyIn(0) + "}")
+				w.runUntilServed()
 				q := newRequest(wirePut(keyIn(0)+"{"+keyIn(0)+"}", "written since"))
 				q.Group = uint64(otherGroup)
 				b.wantCode(b.do(q), flotillav1.Code_OK)

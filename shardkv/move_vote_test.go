@@ -33,9 +33,9 @@ type votedMove struct {
 	log   bytes.Buffer
 }
 
-func serveVotedMove(t *testing.T, level uint32, test func(m *votedMove), optionChanges ...func(*Options)) {
+func serveVotedMove(t *testing.T, method machine.Verification, test func(m *votedMove), optionChanges ...func(*Options)) {
 	m := new(votedMove)
-	serveComparedMove(t, level, func(c *comparedMove) {
+	serveComparedMove(t, method, func(c *comparedMove) {
 		m.comparedMove = c
 		test(m)
 	}, append(optionChanges, func(o *Options) {
@@ -92,7 +92,7 @@ func (m *votedMove) start(tamper func(*flotillav1.PullRequest, *flotillav1.PullR
 // putKeys adds the keys with the given suffixes to the source's shard.
 func (m *votedMove) putKeys(suffixes ...string) {
 	for _, suffix := range suffixes {
-		m.source.wantCode(m.source.do(newRequest(wirePut(taggedKey(suffix), "right"))), flotillav1.Code_OK)
+		m.put(taggedKey(suffix))
 	}
 }
 
@@ -117,7 +117,7 @@ func (b *testServer) setStored(key string, record []byte) {
 }
 
 func TestAMoveByDigestsSendsEachPageOnceAndComparesNoRecords(t *testing.T) {
-	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+	serveVotedMove(t, machine.ByDigests, func(m *votedMove) {
 		m.putKeys("a", "b")
 		m.start(nil)
 		m.waitDone()
@@ -137,7 +137,7 @@ func TestNoPageIsSentBeforeTheVoteConfirms(t *testing.T) {
 		"the voters are down":      {ballot: new(flotillav1.Ballot)},
 		"the voters differ":        {ballot: &flotillav1.Ballot{Kind: flotillav1.Ballot_KIND_DIGEST}, wantSteps: true},
 	} {
-		serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+		serveVotedMove(t, machine.ByDigests, func(m *votedMove) {
 			m.followers.Store(test.ballot)
 			m.isDisputed.Store(true)
 			m.start(nil)
@@ -155,7 +155,7 @@ func TestNoPageIsSentBeforeTheVoteConfirms(t *testing.T) {
 }
 
 func TestTheSourceVotesAgainBeforeItDeletes(t *testing.T) {
-	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+	serveVotedMove(t, machine.ByDigests, func(m *votedMove) {
 		m.start(func(_ *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 			if r.Handed != nil {
 				m.followers.Store(new(flotillav1.Ballot))
@@ -169,7 +169,7 @@ func TestTheSourceVotesAgainBeforeItDeletes(t *testing.T) {
 
 // TestANewDigestNeedsANewVote makes the leader compute its digest again after the vote. It may have read other records.
 func TestANewDigestNeedsANewVote(t *testing.T) {
-	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+	serveVotedMove(t, machine.ByDigests, func(m *votedMove) {
 		m.putKeys("a", "b")
 		m.start(func(*flotillav1.PullRequest, *flotillav1.PullResponse) {
 			if export, _ := m.source.host.replica.machine.currentMoves().FindExport(0); m.pages.Load() == 1 && m.followers.Load() == nil {
@@ -187,7 +187,7 @@ func TestANewDigestNeedsANewVote(t *testing.T) {
 // TestAWrongCopyNeedsAComparison corrupts a record of the source's leader after the vote. Its running digest does not show
 // that, so the second attempt must not rely on a vote.
 func TestAWrongCopyNeedsAComparison(t *testing.T) {
-	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+	serveVotedMove(t, machine.ByDigests, func(m *votedMove) {
 		m.putKeys("a")
 		corrupt := sync.OnceFunc(func() { m.source.setStored(taggedKey("a"), encodeRecord(2, "wrong")) })
 		m.isDisputed.Store(true)
@@ -201,7 +201,7 @@ func TestAWrongCopyNeedsAComparison(t *testing.T) {
 }
 
 func TestOtherScansDoNotHoldUpASmallMove(t *testing.T) {
-	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+	serveVotedMove(t, machine.ByDigests, func(m *votedMove) {
 		defer m.source.blockScans(2)()
 		defer m.target.blockScans(2)()
 		m.start(nil)
@@ -212,7 +212,7 @@ func TestOtherScansDoNotHoldUpASmallMove(t *testing.T) {
 // TestTheCatchUpDoesNotWaitForAllVoters gives the source a new leader after the first copy, while a voter computes its
 // digest. The other two are a majority.
 func TestTheCatchUpDoesNotWaitForAllVoters(t *testing.T) {
-	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+	serveVotedMove(t, machine.ByDigests, func(m *votedMove) {
 		m.start(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 			if q.Want == flotillav1.PullRequest_WANT_SCAN && r.Done {
 				m.isLastPending.Store(true)
@@ -228,7 +228,7 @@ func TestTheCatchUpDoesNotWaitForAllVoters(t *testing.T) {
 // TestAnOutvotedDigestIsComputedAgain has a client overwrite a record that became wrong after the leader's scan. All
 // stored records are then right, but Activate would fail with that digest.
 func TestAnOutvotedDigestIsComputedAgain(t *testing.T) {
-	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+	serveVotedMove(t, machine.ByDigests, func(m *votedMove) {
 		m.putKeys("a")
 		m.source.host.commit(machine.EncodeCommand(&machine.MoveEntry{Kind: machine.MoveBeginExport, ID: 1, Generation: 1, Peer: m.target.id}))
 		m.source.setStored(taggedKey("a"), encodeRecord(2, "wrong"))
@@ -244,7 +244,7 @@ func TestAnOutvotedDigestIsComputedAgain(t *testing.T) {
 }
 
 func TestABallotDescribesItsReplica(t *testing.T) {
-	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+	serveVotedMove(t, machine.ByDigests, func(m *votedMove) {
 		q := m.beginExport()
 		m.source.host.withLock(func() { m.source.host.leader = selfNode + 1 })
 		for _, isMarked := range []bool{false, true} {
@@ -278,7 +278,7 @@ func TestADifferenceAtTheTargetIsFoundAndNamed(t *testing.T) {
 		"an overwritten key": {suffix: "b", record: wrong, write: wirePut(taggedKey("b"), "new"), want: "overwritten"},
 		"a deleted key":      {suffix: "b", record: wrong, write: wireDeleteKey(taggedKey("b")), want: `}b\" is the first key that is missing`},
 	} {
-		serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+		serveVotedMove(t, machine.ByDigests, func(m *votedMove) {
 			m.putKeys("a", "b", "c")
 			unblock := m.target.blockScans(scansMax)
 			defer unblock()
@@ -303,21 +303,19 @@ func wireDeleteKey(key string) *flotillav1.Op {
 	return &flotillav1.Op{Op: &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: []byte(key)}}}
 }
 
-// TestAMoveEndsWhileTheLevelRises raises the level of one group or both at each response of the source.
+// TestAMoveEndsWhileTheLevelRises raises the level of one group or both at each response of the source. The move
+// began in an old data directory, and must keep its method.
 func TestAMoveEndsWhileTheLevelRises(t *testing.T) {
 	for _, raised := range []string{"source", "target", "both"} {
-		for at, responses := int32(0), int32(1); at <= responses; at++ {
-			serveVotedMove(t, protocol.Level5, func(m *votedMove) {
+		for at, responses := int32(1), int32(1); at <= responses; at++ {
+			serveVotedMove(t, machine.ByPages, func(m *votedMove) {
 				m.putKeys("a", "b")
 				raise := func() {
 					for name, group := range map[string]*testServer{"source": m.source, "target": m.target} {
 						if raised == name || raised == "both" {
-							group.host.commit(machine.EncodeCommand(&machine.RaiseLevel{Level: protocol.Level6}))
+							group.host.commit(machine.EncodeCommand(&machine.RaiseLevel{Level: protocol.Highest}))
 						}
 					}
-				}
-				if at == 0 {
-					raise()
 				}
 				var count atomic.Int32
 				m.start(func(*flotillav1.PullRequest, *flotillav1.PullResponse) {
@@ -327,10 +325,7 @@ func TestAMoveEndsWhileTheLevelRises(t *testing.T) {
 				})
 				m.waitDone()
 				responses = count.Load()
-				wantPages := int32(2 * 3)
-				if at == 0 && raised != "target" {
-					wantPages = 3
-				}
+				const wantPages = 2 * 3 // Each page is copied, and then compared.
 				if got := m.pages.Load(); got != wantPages {
 					t.Errorf("%s raised at response %d: the source has sent %d pages, want %d", raised, at, got, wantPages)
 				}
@@ -342,7 +337,7 @@ func TestAMoveEndsWhileTheLevelRises(t *testing.T) {
 // A request may wait for a vote while its replica is removed. If the target then dropped the move, the group would export
 // the shard forever.
 func TestARemovedReplicaDoesNotEndAMove(t *testing.T) {
-	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+	serveVotedMove(t, machine.ByDigests, func(m *votedMove) {
 		q := &flotillav1.PullRequest{Group: uint64(m.source.id), Migration: 1, Generation: 1}
 		p := &pullRequest{PullRequest: q, server: m.source.server, group: m.source.server.group(m.source.id)}
 		if r, err := p.readPage(nil); !r.GetEnded() {

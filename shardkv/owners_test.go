@@ -8,22 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
-
-func TestAnOwnerNeedsAGroupAtLevel6(t *testing.T) {
-	withServer(t, func(t *testing.T, b *testServer) {
-		open := ownership.Command{Op: ownership.Open, ID: ownership.NewID([ownership.RandomBytes]byte{1}), Operands: [][]byte{[]byte("1000")}}
-		op := &flotillav1.Op{Op: &flotillav1.Op_Run{Run: &flotillav1.Run{Args: open.Args()}}}
-		b.level.Store(protocol.Level5)
-		if r := b.wantCode(b.do(newRequest(op)), flotillav1.Code_INVALID); !strings.Contains(r.Message, "upgrade finish") {
-			t.Errorf("the refusal at level 5 is %q, want the remedy in it", r.Message)
-		}
-		// The cluster has the level, and the group is about to get it.
-		b.level.Store(protocol.Level6)
-		b.wantCode(b.do(newRequest(op)), flotillav1.Code_BUSY)
-	})
-}
 
 // The client has no user, as with a certificate that belongs to none.
 func TestOnlyNodesChangeALease(t *testing.T) {

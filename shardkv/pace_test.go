@@ -11,7 +11,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
@@ -75,8 +74,8 @@ func TestAMoveConvergesAtAnyRate(t *testing.T) {
 // older keys. A page has room for one key.
 func TestTheFirstCopyEndsWhileKeysAreAppended(t *testing.T) {
 	const pagesMax = 20
-	for _, level := range []uint32{protocol.Level5, protocol.Highest} {
-		serveVotedMove(t, level, func(m *votedMove) {
+	for _, method := range []machine.Verification{machine.ByPages, machine.ByDigests} {
+		serveVotedMove(t, method, func(m *votedMove) {
 			appendKeys := func(page int64) {
 				for i := range 10 {
 					m.putKeys(fmt.Sprintf("log/%03d/%d", page, i))
@@ -87,7 +86,7 @@ func TestTheFirstCopyEndsWhileKeysAreAppended(t *testing.T) {
 			var pages atomic.Int64
 			m.start(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 				if q.GetRound() > 0 {
-					t.Errorf("level %d: the copy is made or compared again", level)
+					t.Errorf("method %d: the copy is made or compared again", method)
 				}
 				isFirstCopy := q.GetWant() == flotillav1.PullRequest_WANT_SCAN && len(r.GetTo()) > 0 && !r.GetFrozen()
 				if isFirstCopy && pages.Add(1) < pagesMax {
@@ -96,7 +95,7 @@ func TestTheFirstCopyEndsWhileKeysAreAppended(t *testing.T) {
 			})
 			m.waitDone()
 			if got := pages.Load(); got >= pagesMax {
-				t.Errorf("level %d: the first copy took %d pages, and ended only after the writer had stopped", level, got)
+				t.Errorf("method %d: the first copy took %d pages, and ended only after the writer had stopped", method, got)
 			}
 		})
 	}

@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
@@ -18,7 +17,6 @@ import (
 // requests can come between the pieces.
 type pieceHost struct {
 	Host
-	level func(raft.GroupID) uint32
 	// pieceBytes is the size of a piece.
 	pieceBytes int
 	now        func() time.Time
@@ -44,13 +42,13 @@ type largeCommand struct {
 	done    func(multiraft.Result)
 }
 
-func newPieceHost(host Host, level func(raft.GroupID) uint32, pieceBytes int, now func() time.Time) *pieceHost {
-	return &pieceHost{Host: host, level: level, pieceBytes: pieceBytes, now: now, queues: make(map[raft.GroupID][]*largeCommand), busySince: make(map[raft.GroupID]time.Time)}
+func newPieceHost(host Host, pieceBytes int, now func() time.Time) *pieceHost {
+	return &pieceHost{Host: host, pieceBytes: pieceBytes, now: now, queues: make(map[raft.GroupID][]*largeCommand), busySince: make(map[raft.GroupID]time.Time)}
 }
 
 // Propose implements Host.
 func (h *pieceHost) Propose(g raft.GroupID, encoded []byte, done func(multiraft.Result)) {
-	if len(encoded) <= h.pieceBytes || h.level(g) < protocol.Level3 {
+	if len(encoded) <= h.pieceBytes {
 		h.Host.Propose(g, encoded, done)
 		return
 	}
@@ -62,7 +60,7 @@ func (h *pieceHost) Propose(g raft.GroupID, encoded []byte, done func(multiraft.
 // is a page of a moving shard that holds a very large response of a session. If the entry that activates the shard
 // overtakes its pieces, the move tries again.
 func (h *pieceHost) ProposeUrgent(g raft.GroupID, encoded []byte, done func(multiraft.Result)) {
-	if len(encoded) <= limits.EntryBytesMax || h.level(g) < protocol.Level3 {
+	if len(encoded) <= limits.EntryBytesMax {
 		h.Host.ProposeUrgent(g, encoded, done)
 		return
 	}

@@ -5,7 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
@@ -54,16 +53,16 @@ func (h *logHost) completeNext(t *testing.T, r multiraft.Result) *machine.Piece 
 
 const testPieceBytes = 100
 
-func newTestPieceHost(level uint32) (*logHost, *pieceHost) {
+func newTestPieceHost() (*logHost, *pieceHost) {
 	host := new(logHost)
-	return host, newPieceHost(host, func(raft.GroupID) uint32 { return level }, testPieceBytes, time.Now)
+	return host, newPieceHost(host, testPieceBytes, time.Now)
 }
 
 // TestLargeCommandsEnterTheLogInPieces checks that the pieces of a command are proposed one at a time, and the last one
 // only after all others are committed. The large commands of a group take turns, and small commands do not wait for
 // them.
 func TestLargeCommandsEnterTheLogInPieces(t *testing.T) {
-	host, pieces := newTestPieceHost(protocol.Highest)
+	host, pieces := newTestPieceHost()
 	answers := make(map[string]multiraft.Result)
 	propose := func(name string, group raft.GroupID, size int) {
 		pieces.Propose(group, make([]byte, size), func(r multiraft.Result) { answers[name] = r })
@@ -123,7 +122,7 @@ func TestALargeCommandFails(t *testing.T) {
 		"another leader":               {1, multiraft.Result{Err: multiraft.ErrNotLeader}, multiraft.ErrNotLeader},
 		"a full disk":                  {0, multiraft.Result{Value: refusal}, nil},
 	} {
-		host, pieces := newTestPieceHost(protocol.Highest)
+		host, pieces := newTestPieceHost()
 		var got multiraft.Result
 		pieces.Propose(1, make([]byte, 3*testPieceBytes), func(r multiraft.Result) { got = r })
 		for range c.failingPiece {
@@ -141,7 +140,7 @@ func TestALargeCommandFails(t *testing.T) {
 }
 
 func TestLargeCommandsAreBounded(t *testing.T) {
-	_, pieces := newTestPieceHost(protocol.Highest)
+	_, pieces := newTestPieceHost()
 	propose := func(size int) (err error) {
 		pieces.Propose(1, make([]byte, size), func(r multiraft.Result) { err = r.Err })
 		return err
@@ -149,18 +148,12 @@ func TestLargeCommandsAreBounded(t *testing.T) {
 	if err := propose(limits.CommandBytesMax + 1); !errors.Is(err, multiraft.ErrTooLarge) {
 		t.Errorf("a command that is too large got %v, want ErrTooLarge", err)
 	}
-	host, level2Pieces := newTestPieceHost(protocol.Level2)
-	pieces = level2Pieces
-	propose(3 * testPieceBytes)
-	if len(host.proposals) != 1 || len(host.proposals[0].command) != 3*testPieceBytes {
-		t.Error("at level 2 a command must stay whole")
-	}
 }
 
 // TestOnlyHugePagesOfMovesGoInPieces checks that an urgent command is split only if it does not fit into one entry. All
 // others must keep their order with the entries that follow them.
 func TestOnlyHugePagesOfMovesGoInPieces(t *testing.T) {
-	host, pieces := newTestPieceHost(protocol.Highest)
+	host, pieces := newTestPieceHost()
 	pieces.ProposeUrgent(1, make([]byte, limits.EntryBytesMax), func(multiraft.Result) {})
 	pieces.ProposeUrgent(1, make([]byte, limits.EntryBytesMax+1), func(multiraft.Result) {})
 	if firstBytes, secondBytes := len(host.proposals[0].command), len(host.proposals[1].command); firstBytes != limits.EntryBytesMax || secondBytes > 2*testPieceBytes {

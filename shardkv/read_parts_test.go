@@ -102,8 +102,6 @@ func TestAPageIsCheckedAgain(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			withTxnGroups(t, func(t *testing.T, w *txnGroups) {
-				w.participant.level.Store(3) // Receipts need it.
-				time.Sleep(time.Second)
 				write := func(names ...[]byte) {
 					var ops []*flotillav1.Op
 					for _, name := range names {

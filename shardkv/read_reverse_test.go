@@ -1,22 +1,15 @@
 package shardkv
 
 import (
-	"strings"
 	"testing"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
-func TestOnlyAReadAtLevel6ScansBackwards(t *testing.T) {
+func TestOnlyAReadScansBackwards(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
 		backwards := scanOp(&flotillav1.Scan{Reverse: true})
-		b.level.Store(protocol.Level5)
-		if r := b.wantCode(b.do(newRequest(backwards)), flotillav1.Code_INVALID); !strings.Contains(r.Message, "upgrade finish") {
-			t.Errorf("the refusal at level 5 is %q, want the remedy in it", r.Message)
-		}
-		b.level.Store(protocol.Level6)
 		b.wantCode(b.do(newRequest(backwards)), flotillav1.Code_OK)
 		// The log does not encode the direction, so the scan of a write would run forwards.
 		b.wantCode(b.do(newRequest(wirePut(keyIn(0), "v"), backwards)), flotillav1.Code_INVALID)
@@ -26,7 +19,6 @@ func TestOnlyAReadAtLevel6ScansBackwards(t *testing.T) {
 // TestAScanBackwardsStopsBeforeALock also checks that such a scan notices expiry in a further shard.
 func TestAScanBackwardsStopsBeforeALock(t *testing.T) {
 	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
-		w.participant.level.Store(protocol.Level6)
 		scan := func(keysMax int) *flotillav1.Response {
 			return w.do(multiShardScanRequest(&flotillav1.Scan{Reverse: true}, keysMax, 0, 1))
 		}

@@ -5,10 +5,8 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
@@ -119,24 +117,6 @@ func TestALapsedHashComparesAsAbsent(t *testing.T) {
 				c.Errorf("the hash is absent for a read: %v, and for a program: %v; want %v", inRead, inProgram, want)
 			}
 			c.advanceClock()
-		}
-	})
-}
-
-func TestEntriesHideALapsedHashFromLevel7(t *testing.T) {
-	withServer(t, func(t *testing.T, b *testServer) {
-		b.commit(&machine.RaiseLevel{Level: protocol.Level6})
-		w := &txnGroups{twoGroups: &twoGroups{T: t}, sessionBirthMs: time.Now().UnixMilli()}
-		w.owners[0].Store(b)
-		b.wantCode(b.do(w.numberedRequest(0, wireRun("hsetex", keyIn(0), "px", "1000", "fields", "1", "f", "v"))), flotillav1.Code_OK)
-		synctest.Wait()
-		time.Sleep(2 * time.Second)
-		for _, level := range []uint32{protocol.Level6, protocol.Level7} {
-			b.host.commit(machine.EncodeCommand(&machine.RaiseLevel{Level: level}))
-			a := b.commit(&machine.Write{Ops: []machine.Op{getOp(keyIn(0))}})[0]
-			if isFound := a.Results[0].Existed; isFound != (level == protocol.Level6) {
-				t.Errorf("at level %d, an entry finds the hash: %v", level, isFound)
-			}
 		}
 	})
 }

@@ -266,11 +266,12 @@ func TestWrongRequestsDoNotReachTheLog(t *testing.T) {
 		return newRequest(&flotillav1.Op{Op: &flotillav1.Op_Put{Put: p}})
 	}
 	largestValue := make([]byte, limits.ValueBytesMax)
+	tooLong := make([]byte, limits.StringBytesMax+1)
 	invalidRequests := map[string]*flotillav1.Request{
 		"empty key":                  newRequest(wirePut("", "v")),
 		"long key":                   newRequest(wirePut(strings.Repeat("k", limits.KeyBytesMax+1), "v")),
-		"long value":                 putWith(func(p *flotillav1.Put) { p.Value = append(largestValue, 0) }),
-		"long expected value":        putWith(func(p *flotillav1.Put) { p.Expected = append(largestValue, 0) }),
+		"long value":                 putWith(func(p *flotillav1.Put) { p.Value = tooLong }),
+		"long expected value":        putWith(func(p *flotillav1.Put) { p.Expected = tooLong }),
 		"large request":              newRequest(slices.Repeat([]*flotillav1.Op{wirePut(string(key), string(largestValue))}, limits.RequestBytesMax/limits.ValueBytesMax)...),
 		"key of another shard":       newRequest(wirePut(keyIn(1), "v")),
 		"read in another shard":      newRequest(wireGet(keyIn(1))),
@@ -338,8 +339,7 @@ func TestRefusalsSayWhichNodeToAsk(t *testing.T) {
 				b.quorumLost.Store(c.quorumLost)
 				for _, q := range []*flotillav1.Request{newRequest(wirePut(key, "v")), newRequest(wireGet(key))} {
 					r := b.do(q)
-					r.Id = 0
-					r.Message = ""
+					r.Id, r.Moment, r.Message = 0, 0, ""
 					if !proto.Equal(r, c.want) {
 						t.Errorf("got %v, want %v", r, c.want)
 					}
@@ -568,47 +568,29 @@ func TestTheLeaderCommitsTheTimeWhenKeysExpire(t *testing.T) {
 	})
 }
 
-func TestAnIdleGroupExpiresSessionsOnTime(t *testing.T) {
-	withServer(t, func(t *testing.T, b *testServer) {
-		q := newRequest(wirePut(keyIn(0), "v"))
-		q.Session = &flotillav1.Session{ClientId: 1, BirthMs: time.Now().UnixMilli(), Seq: 1, Lowest: 1}
-		b.wantCode(b.do(q), flotillav1.Code_OK)
-		if r := b.wantCode(b.do(q), flotillav1.Code_OK); !r.Replayed {
-			t.Fatal("the repeated write was not answered from the session's record")
-		}
-		time.Sleep(time.Hour + 2*dueCheckInterval)
-		synctest.Wait()
-		if d, err := machine.Digest(b.host.replica.replica, 0); err != nil || d.Answers != 0 || d.Keys != 1 {
-			t.Fatalf("the shard's digest is %+v (error %v), want one key and no recorded answers", d, err)
-		}
-		b.wantCode(b.do(q), flotillav1.Code_SESSION_EXPIRED)
-	})
-}
-
 func TestLargeAnswersAreRefused(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
 		key := keyIn(0)
 		b.do(newRequest(wirePut(key, strings.Repeat("x", limits.ValueBytesMax))))
-		var gets, lengthGets []*flotillav1.Op
+		var gets []*flotillav1.Op
 		getsThatFit := limits.RequestResultBytesMax / limits.ValueBytesMax
 		for range getsThatFit + 1 {
 			gets = append(gets, wireGet(key))
 		}
 		b.wantCode(b.do(newRequest(gets...)), flotillav1.Code_INVALID)
 		b.wantCode(b.do(newRequest(gets[:getsThatFit]...)), flotillav1.Code_OK)
-		for range 80 {
-			lengthGets = append(lengthGets, &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte(key), NoValue: true}}})
-		}
+		// A string of this size has no pages, so even its length costs a read of all its bytes.
+		const unpagedBytes = 256 << 10
+		const tooMany = limits.RequestWorkBytesMax/unpagedBytes + 1
+		b.do(newRequest(wirePut(key, strings.Repeat("x", unpagedBytes))))
+		lengthGets := slices.Repeat([]*flotillav1.Op{{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte(key), NoValue: true}}}}, tooMany)
 		b.wantCode(b.do(newRequest(lengthGets...)), flotillav1.Code_INVALID)
-		countScans := make([]*flotillav1.Op, 80)
-		for i := range countScans {
-			countScans[i] = &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{CountOnly: true}}}
-		}
+		countScans := slices.Repeat([]*flotillav1.Op{scanOp(&flotillav1.Scan{CountOnly: true})}, tooMany)
 		b.wantCode(b.do(newRequest(countScans...)), flotillav1.Code_INVALID)
 		b.wantCode(b.do(newRequest(countScans[:9]...)), flotillav1.Code_OK)
 		r := b.wantCode(b.do(newRequest(lengthGets[:9]...)), flotillav1.Code_OK)
-		if r.Results[0].Number != limits.ValueBytesMax || len(r.Results[0].Value) != 0 {
-			t.Fatalf("a get of the length returned %d, want the largest value's length and no value", r.Results[0].Number)
+		if r.Results[0].Number != unpagedBytes || len(r.Results[0].Value) != 0 {
+			t.Fatalf("a get of the length returned %d, want the value's length and no value", r.Results[0].Number)
 		}
 	})
 }

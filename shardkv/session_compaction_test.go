@@ -6,14 +6,13 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // TestSessionsDoNotGrowWithShardsTimesClients has 24 new clients write to 256 shards, with a limit of 1,024 sessions.
 // A watermark lets the group replace a session's records in all shards by one number. Without watermarks,
-// or below their feature level, the group reaches the limit after a sixth of the writes.
+// the group reaches the limit after a sixth of the writes.
 func TestSessionsDoNotGrowWithShardsTimesClients(t *testing.T) {
 	const clients, shards, sessionsMax = 24, 256, 1024
 	keys := make(map[uint64]string)
@@ -21,13 +20,11 @@ func TestSessionsDoNotGrowWithShardsTimesClients(t *testing.T) {
 		keys[uint64(shardmap.Shard(fmt.Append(nil, i), shards))] = fmt.Sprint(i)
 	}
 	for _, test := range []struct {
-		level           uint32
 		sendsWatermarks bool
 		wantWrites      int
 	}{
-		{level: protocol.Level4, sendsWatermarks: true, wantWrites: clients * shards},
-		{level: protocol.Level4, sendsWatermarks: false, wantWrites: sessionsMax},
-		{level: protocol.Level3, sendsWatermarks: true, wantWrites: sessionsMax},
+		{sendsWatermarks: true, wantWrites: clients * shards},
+		{sendsWatermarks: false, wantWrites: sessionsMax},
 	} {
 		bubble.Test(t, func(t *testing.T) {
 			b := newTestServer(t, testGroup, nil, func(o *Options) {
@@ -40,8 +37,6 @@ func TestSessionsDoNotGrowWithShardsTimesClients(t *testing.T) {
 				shardIDs[i] = shardmap.ShardID(i)
 			}
 			b.assignShards(shardIDs...)
-			b.level.Store(test.level)
-			time.Sleep(time.Second)
 			writes, birth := 0, time.Now().UnixMilli()
 			for ; writes < clients*shards; writes++ {
 				shard, client := uint64(writes/clients), uint64(writes%clients)

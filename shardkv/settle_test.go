@@ -12,13 +12,9 @@ import (
 // TestAMoveEndsAfterItsSourceLostItsCopy lets the source of a move lose its copy before the target has verified its own copy
 // against it. The move must finish, but only after an order of the config group confirms the loss.
 func TestAMoveEndsAfterItsSourceLostItsCopy(t *testing.T) {
-	serveTwo(t, func(w *twoGroups, a, b *testServer) {
-		a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
-		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
-			return b.shard(0).State == machine.ShardOwned
-		})
-		w.beginMove(b, testGroup, 0, 1, 1)
-		w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
+	serveComparedMove(t, machine.ByPages, func(w *comparedMove) {
+		a, b := w.source, w.target
+		w.runUntilServed()
 		a.settle(t, 0 /* shard */, uint64(otherGroup), 2 /* generation */)
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return false })
 		time.Sleep(5 * time.Second)
@@ -76,8 +72,6 @@ func TestAnOldCopyDoesNotBlockAMove(t *testing.T) {
 // the shard table.
 func TestARecoveredGroupTakesPartAgain(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
-		b.level.Store(2)
-		time.Sleep(2 * time.Second)
 		verdictCommand := machine.EncodeCommand(&machine.AskVerdict{Home: machine.TxnNumber{ID: machine.SessionID{Client: 1, Birth: startTimeMs}, Seq: 1}})
 		askVerdict := func() machine.Code {
 			res, _ := b.host.commit(verdictCommand)

@@ -1,6 +1,7 @@
 package shardkv
 
 import (
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -13,7 +14,7 @@ import (
 func TestAReportDoesNotWaitForASlowEstimate(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
 		oldSize := b.server.Size(testGroup)
-		b.do(newRequest(wirePut(keyIn(0), string(make([]byte, 1<<20)))))
+		b.do(newRequest(wirePut(keyIn(0), strings.Repeat("x", 1<<20))))
 		time.Sleep(sizeInterval)
 		blocked := make(chan struct{})
 		b.server.estimates.runAndWait(time.Millisecond, func() { <-blocked })

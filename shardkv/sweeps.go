@@ -49,7 +49,7 @@ func (s *Server) sweep(g *group, keys [][]byte) {
 			if isUrgent && err == nil && s.ctx.Err() == nil {
 				// The sweep may have left work that is due. Only the next entry reports that, and an idle group would
 				// write none until the next due check.
-				s.commitTimeIfDue(*host, g)
+				s.commitTimeIfDue(host, g)
 			}
 		})
 	}

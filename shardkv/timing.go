@@ -100,13 +100,13 @@ func (s *Server) checkDueOnce(now time.Time) {
 		return
 	}
 	delay := func(g *group) time.Duration {
-		return nextCheckDelay(g.machine.NextDue(), g.machine.expiryTime((*host).GroupClock(g.id)))
+		return nextCheckDelay(g.machine.NextDue(), g.machine.expiryTime(host.GroupClock(g.id)))
 	}
 	for _, g := range s.dueSchedule.takeDue(now, delay) {
-		s.commitTimeIfDue(*host, g)
-		s.endSessions(*host, g, now)
+		s.commitTimeIfDue(host, g)
+		s.endSessions(host, g, now)
 	}
-	s.raiseLevels(*host, now)
+	s.raiseLevels(host, now)
 	s.scans.dropIdleNames(now)
 }
 

@@ -28,7 +28,7 @@ type txnGroups struct {
 	sessionBirthMs int64
 }
 
-// withTxnGroups runs a test with two groups at feature level 2, in a synctest bubble.
+// withTxnGroups runs a test with two groups, in a synctest bubble.
 func withTxnGroups(t *testing.T, test func(t *testing.T, w *txnGroups)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
@@ -48,9 +48,6 @@ func withTxnGroups(t *testing.T, test func(t *testing.T, w *txnGroups)) {
 		defer w.home.server.Close()
 		w.participant.assignShards(0, 1)
 		w.home.assignShards(2, 3)
-		for _, b := range []*testServer{w.participant, w.home} {
-			b.level.Store(2)
-		}
 		time.Sleep(time.Second)
 		test(t, w)
 	})
@@ -342,9 +339,10 @@ func TestPrepareReportsTheSizeOfItsResults(t *testing.T) {
 		w.wantCode(w.do(prepare), flotillav1.Code_OK)
 		w.wantCode(w.do(decide), flotillav1.Code_OK)
 		prepare, decide = w.txnRequests(txnPart(0, wireGet(keyIn(0))), txnPart(3, wirePut(keyIn(3), "c")))
+		const want = 7 + 16 // Each result has an overhead.
 		for range 2 {
-			if r := w.wantCode(w.do(prepare), flotillav1.Code_OK); r.ResultBytes != 7 {
-				t.Errorf("PREPARE reports %d bytes of results, want 7", r.ResultBytes)
+			if r := w.wantCode(w.do(prepare), flotillav1.Code_OK); r.ResultBytes != want {
+				t.Errorf("PREPARE reports %d bytes of results, want %d", r.ResultBytes, want)
 			}
 		}
 		w.wantCode(w.do(decide), flotillav1.Code_OK)

@@ -242,7 +242,7 @@ func readRuleMutants() []*mutant {
 			name:    "rule-old-entries-hide-a-lapsed-hash",
 			breaks:  "entries below level 7 apply as they did",
 			changes: in("shardkv/internal/machine/scratch.go", "m.state.Level >= protocol.Level7", "true"),
-			killers: by("./shardkv", "TestEntriesHideALapsedHashFromLevel7"),
+			killers: by("./shardkv/internal/machine", "TestEntriesHideALapsedHashFromLevel7"),
 		},
 		{
 			name:    "rule-batch-holds-back-locks-forever",

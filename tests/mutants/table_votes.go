@@ -167,7 +167,7 @@ func verificationMutants() []*mutant {
 		{
 			name:    "verify-without-outvoting-the-leader",
 			breaks:  "a target whose leader alone is wrong repairs it, and finishes the move",
-			changes: in(importer, "case v.phase == differing && (target.Level < protocol.Level5 || v.mismatch.rechecks == rechecksMax):", "case v.phase == differing:"),
+			changes: in(importer, "case v.phase == differing && v.mismatch.rechecks == rechecksMax:", "case v.phase == differing:"),
 			killers: by(sim, "TestAWrongLeaderOfTheTargetIsOutvoted"),
 		},
 		{

@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -89,11 +88,9 @@ func (b *Batch) noteLackingKeys(p *Program) {
 // fetchesAsWriter reports whether a program may get keys that are not of one snapshot, and fences if it is contended.
 func (p *Program) fetchesAsWriter() bool { return p.MayChange() || (p.IsContended && p.HasSlowCommand) }
 
-// NeedsFences reports whether the batch must keep other clients from writing the keys that it fetches. Below feature
-// level 7 some leaders may ignore fences, and fences in only some of the groups can deadlock.
-func (b *Batch) NeedsFences(level uint32) bool {
-	return level >= protocol.Level7 && !b.IsImport &&
-		slices.ContainsFunc(b.Programs, func(p *Program) bool { return p.IsContended && p.fetchesAsWriter() })
+// NeedsFences reports whether the batch must keep other clients from writing the keys that it fetches.
+func (b *Batch) NeedsFences() bool {
+	return !b.IsImport && slices.ContainsFunc(b.Programs, func(p *Program) bool { return p.IsContended && p.fetchesAsWriter() })
 }
 
 // MayUseCache reports whether the batch may run on cached values. A batch that is read-only or expects conflicts reads a

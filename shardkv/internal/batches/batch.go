@@ -20,7 +20,7 @@ const (
 
 // changeBytesMax limits the total size of the changes and replies of a program or a batch, which must fit into one log
 // command.
-func changeBytesMax(level uint32) int { return limits.CommandBytesMaxAt(level) - commandOverheadBytes }
+const changeBytesMax = limits.CommandBytesMax - commandOverheadBytes
 
 // Upper bounds on the encoding overhead of a log command, and of each change in it.
 const (
@@ -171,7 +171,7 @@ func (b *Batch) Run(interpreter *Interpreter, keys Keys, now int64) (r Result) {
 			r.Unfinished = append(r.Unfinished, UnfinishedProgram{Program: p})
 		case b.writesOtherGroups(p, keys):
 			r.Unfinished = append(r.Unfinished, UnfinishedProgram{Program: p, Reason: UsesOtherGroups})
-		case len(r.DonePrograms) > 0 && entryBytes+p.size() > changeBytesMax(env.Level):
+		case len(r.DonePrograms) > 0 && entryBytes+p.size() > changeBytesMax:
 			env.Space.Undo()
 			r.postpone(b.Programs[i:])
 			r.Entry = b.buildEntry(env.Space, r.DonePrograms, keys)
@@ -201,12 +201,8 @@ func (b *Batch) prepare(env *Env, keys Keys) {
 	env.Level = keys.Level()
 	env.LeadsSince = b.FirstBatchAt
 	env.Replays = b.IsImport
-	if env.Level >= protocol.Level3 {
-		env.Space.AllowLargeStrings()
-	}
-	if env.Level >= protocol.Level6 {
-		env.Space.ExpectOwnedKeys()
-	}
+	env.Space.AllowLargeStrings()
+	env.Space.ExpectOwnedKeys()
 	// The transactions of the Go client use few elements, which may be anywhere in a large collection.
 	areAllChecked := !slices.ContainsFunc(b.Programs, func(p *Program) bool { return !p.HasCheckedCommands })
 	if b.IsImport || areAllChecked {
@@ -299,7 +295,7 @@ func (x *source) List(prefix []byte) (names [][]byte, known bool) {
 
 // Page implements keyspace.Pager.
 func (x *source) Page(step keyspace.Step) (_ keyspace.NamePage, known bool) {
-	return x.program.page(step, x.keys.Level())
+	return x.program.page(step)
 }
 
 // Receivers implements keyspace.Audience.

@@ -13,7 +13,7 @@ type Sender struct{ User, Host string }
 // noteCleared remembers the ranges that a command has just deleted.
 func (p *Program) noteCleared(env *Env, c *Command) {
 	for _, r := range takeCleared(env, c) {
-		// Nodes before 0.7.0 name only restricted users.
+		// A command has a Sender only if a node has passed it on.
 		sender := cmp.Or(c.Sender, &Sender{User: c.User})
 		if s := (clears.Source{User: sender.User, Host: sender.Host, Range: r}); !slices.Contains(p.cleared, s) {
 			p.cleared = append(p.cleared, s)

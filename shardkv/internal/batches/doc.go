@@ -16,8 +16,8 @@
 //
 // # Fences across groups
 //
-// From feature level 7 on, a batch across groups fences its keys after a conflict, or from the start if it follows an
-// offer; see docs/decisions/0067. Leaders of 0.6.0 ignore tickets, so below that level each attempt could deadlock.
+// A batch across groups fences its keys after a conflict, or from the start if it follows an offer; see
+// docs/decisions/0067.
 //
 // The batch fetches its keys with a transaction whose steps carry a random ticket. Each step leaves a full fence, for
 // which writes, transactions and other batches wait. The commit has the same ticket, so it passes the fences and their

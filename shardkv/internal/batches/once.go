@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
@@ -25,18 +24,12 @@ type Once struct {
 	KeepsErrors bool
 }
 
-const (
-	onceReusedText = reply.UnsupportedPrefix + "the ID of ONCE was used for another command on this key"
-	onceLevelText  = reply.UnsupportedPrefix + "there is no ONCE until the upgrade of the cluster is finished: run flotilla upgrade finish"
-)
+const onceReusedText = reply.UnsupportedPrefix + "the ID of ONCE was used for another command on this key"
 
 // runWithReceipt is like RunCommand, but returns the stored reply if the command has run before with ONCE.
 func (x *Interpreter) runWithReceipt(env *Env, c *Command) (r reply.Reply, mustUndo bool) {
 	if c.Once == nil {
 		return x.RunCommand(env, c)
-	}
-	if env.Level < protocol.Level3 {
-		return reply.Error(onceLevelText), false
 	}
 	receipt := env.Space.Receipt(c.Once.Key, c.Once.ID)
 	digest := digestOf(c)

@@ -5,7 +5,6 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
@@ -18,36 +17,26 @@ func TestOnlyTheCommandsOfOwnersChangeTheirRecords(t *testing.T) {
 		for usesOwner, want := range map[bool]string{false: ReservedNameMessage, true: ""} {
 			p := &Program{UsesOwner: usesOwner, changes: []keyspace.Change{{Key: name}}}
 			p.Answer = new(machine.Answer)
-			if got := p.checkChanges(protocol.Highest); got != want {
+			if got := p.checkChanges(); got != want {
 				t.Errorf("a change of %q with UsesOwner %v has the refusal %q, want %q", name, usesOwner, got, want)
 			}
 		}
 	}
 }
 
-// keysAtLevel is a group that has only a feature level.
-type keysAtLevel struct {
-	Keys
-	level uint32
-}
-
-func (k keysAtLevel) Level() uint32 { return k.level }
-
 func TestRenameDropsOnlyTheMarkOfAnOwner(t *testing.T) {
 	const year8500 = 206_067_542_400_000
 	mark := someOwner.Number().Mark([]byte("old"))
 	for _, c := range []struct {
-		level        uint32
 		hasOwner     bool
 		expiry, want int64
 	}{
-		{protocol.Level6, true, mark, 0},
-		{protocol.Level6, true, year8500, year8500},
-		{protocol.Level6, false, mark, mark},
-		{protocol.Level5, true, mark, mark},
+		{true, mark, 0},
+		{true, year8500, year8500},
+		{false, mark, mark},
 	} {
 		env := envOf(keyspace.EmptySource{}, worldTime, 0 /* seed */)
-		new(Batch).prepare(env, keysAtLevel{level: c.level})
+		new(Batch).prepare(env, new(store))
 		if c.hasOwner {
 			env.Space.Stored(someOwner.Number().Reservation()).SetOwnerRecord(0)
 		}

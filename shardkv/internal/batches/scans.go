@@ -11,12 +11,11 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/cursors"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Programs written for earlier releases rely on SCAN to return all keys at once in a script or a transaction. So it tries
-// that first. From feature level 8 on, a program that is refused with all keys runs again, and SCAN takes steps as it does
+// In a script or a transaction, SCAN first tries to return all keys at once, because each further step runs the program
+// again, and programs may rely on one step. If the program is refused with all keys, it runs again, and SCAN takes steps as
 // at the Redis port. The cursor then says so, and the later steps of the scan skip the attempt.
 
 // StepsMax limits the steps of SCAN in one program, which runs again from its beginning for each of them.
@@ -87,9 +86,9 @@ func (k readableKeys) Skip(name []byte) []byte {
 	return next
 }
 
-// page returns the keys for a step, if they were listed. level is the feature level of the group.
-func (p *Program) page(step keyspace.Step, level uint32) (page keyspace.NamePage, known bool) {
-	if p.scans == nil && level >= protocol.Level8 {
+// page returns the keys for a step, if they were listed.
+func (p *Program) page(step keyspace.Step) (page keyspace.NamePage, known bool) {
+	if p.scans == nil {
 		p.scans = &scans{pages: make(map[stepKey]keyspace.NamePage), ownKeys: len(p.Keys)}
 	}
 	if p.TakesStep(step) {
@@ -98,7 +97,7 @@ func (p *Program) page(step keyspace.Step, level uint32) (page keyspace.NamePage
 		page.Names, known = p.Listings[step.Prefix]
 		page.IsFirst = true
 	}
-	if p.scans != nil && len(page.Names) > step.Count {
+	if len(page.Names) > step.Count {
 		p.scans.exceedsCount = true
 	}
 	return page, known
@@ -106,7 +105,7 @@ func (p *Program) page(step keyspace.Step, level uint32) (page keyspace.NamePage
 
 // TakesStep reports whether a step gets a page instead of all keys.
 func (p *Program) TakesStep(step keyspace.Step) bool {
-	return p.scans != nil && (p.scans.size != allAtOnce || cursors.IsFromScript(step.Cursor))
+	return p.scans.size != allAtOnce || cursors.IsFromScript(step.Cursor)
 }
 
 // MayFinishShards reports whether a step with a lost cursor may exceed its COUNT.
@@ -120,12 +119,10 @@ func (p *Program) SetPage(step keyspace.Step, page keyspace.NamePage) {
 	p.scans.pages[keyOf(step)] = page
 }
 
-// TakeSteps makes the program's SCANs take steps, because a listing is too large. It returns false if the feature level
-// does not allow that.
+// TakeSteps makes the program's SCANs take steps, because a listing is too large. It returns false if the steps
+// cannot get smaller.
 func (p *Program) TakeSteps() bool {
-	if p.scans != nil {
-		p.scans.exceedsCount = true
-	}
+	p.scans.exceedsCount = true
 	return p.ShrinkScans()
 }
 

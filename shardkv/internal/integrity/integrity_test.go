@@ -79,7 +79,7 @@ func newClosedWorld(t *testing.T, closing *machine.Close) *world {
 	}
 	slices.SortFunc(w.names, bytes.Compare)
 	entry := machine.Entry{Index: 1, Term: 1, Stamp: 1000}
-	commands := []machine.Command{&machine.RaiseLevel{Level: protocol.Level5}, &machine.Birth{Generation: 1, Shards: []shardmap.ShardID{0}}}
+	commands := []machine.Command{&machine.RaiseLevel{Level: protocol.Serving}, &machine.Birth{Generation: 1, Shards: []shardmap.ShardID{0}}}
 	switch {
 	case closing == nil:
 		commands = append(commands, write)

@@ -150,6 +150,19 @@ func TestReplicasAgreeOnSweeps(t *testing.T) {
 	}
 }
 
+func TestEntriesHideALapsedHashFromLevel7(t *testing.T) {
+	for level, wantFound := range map[uint32]bool{protocol.Level6: true, protocol.Level7: false} {
+		r := newRigAtLevel(t, level)
+		// The head has an ID, no free pages, one field, and a second tree with two elements for that field.
+		head := append(make([]byte, 8), 1, 0, 1, 1, 0, 2)
+		head = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(head, uint64(epoch+1000)), uint64(epoch+1000))
+		r.applyOne(t, epoch, plain(0, Op{Kind: OpPut, Key: []byte("h"), Type: typeExpiringHash, Value: head}))
+		if a := r.applyOne(t, epoch+2000, plain(0, get("h"))); a.Results[0].Existed != wantFound {
+			t.Errorf("at level %d, an entry finds the hash: %v, want %v", level, a.Results[0].Existed, wantFound)
+		}
+	}
+}
+
 func TestNoSweepsBelowLevelThree(t *testing.T) {
 	write := plain(0, putHashWithExpiringField("h", epoch+1000))
 	if write.Level() != protocol.Level3 {

@@ -21,9 +21,10 @@
 //	DELETE    commits DeleteCopy                                       Done
 //
 // If there are no clients, or the node is below its minimum rate, the target fetches the next page of the first copy
-// while up to four chunks are in its log; see window.go. From feature level 7, the target measures its round trips with ECHO and a read index; see links.go. If the
-// source is far, one response has many pages; see fetch.go. If the target's majority is far, its log has as many chunks
-// as the link carries, even beside clients. Both also apply to the changes, but not to the hand-off.
+// while up to four chunks are in its log; see window.go. The target measures its round trips with ECHO and a read
+// index; see links.go. If the source is far, one response has many pages; see fetch.go. If the target's majority is far,
+// its log has as many chunks as the link carries, even beside clients. Both also apply to the changes, but not to the
+// hand-off.
 //
 // # Replicas that differ
 //
@@ -48,10 +49,10 @@
 //
 // # Moves that began below feature level 6
 //
-// A leader of an earlier release may take over such a move, so it keeps that release's steps to its end; see
-// machine.Verification. It has one chunk in the log at a time. Each confirmation compares the stored records, and below
-// level 5 there is none. Before the target checks its digest, it fetches the copy that was handed off with SCAN and
-// compares each page. It commits its progress with the entry Compared.
+// An old data directory may hold such a move. It goes on after the groups are raised, but keeps its method of verification
+// to its end; see machine.Verification. It has one chunk in the log at a time. Each confirmation compares the stored
+// records. Before the target checks its digest, it fetches the copy that was handed off with SCAN and compares each page.
+// It commits its progress with the entry Compared.
 //
 // # Where decisions are made
 //

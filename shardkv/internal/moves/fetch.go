@@ -4,7 +4,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // fetch describes the pages that are on their way from the source to the window. One request is in flight, because each
@@ -69,9 +68,8 @@ func (v *Importer) askForCopy(now time.Time, target Target, position []byte) Act
 func (v *Importer) askForPages(now time.Time, target Target, want flotillav1.PullRequest_Want, position []byte) Action {
 	action := v.ask(target, want, position)
 	v.fetch.askedAt = now
-	// Below level 7, a large window would delay the messages of all groups. isByDigests is false until the first page
-	// has arrived, so a shard that fits into that page causes no probe.
-	if target.Level >= protocol.Level7 && v.isByDigests && !v.phase.isServed() {
+	// isByDigests is false until the first page has arrived, so a shard that fits into that page causes no probe.
+	if v.isByDigests && !v.phase.isServed() {
 		action.Request.CreditBytes = uint32(v.responseCredit(target))
 		action.Probe = v.links.takeProbe(now)
 	}

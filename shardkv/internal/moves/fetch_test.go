@@ -34,7 +34,7 @@ type copyFigures struct{ bytes, chunks, credit, waitingBytes int }
 func newFarCopy() *farCopy {
 	c := &farCopy{
 		Importer:  NewImporters().Importer(ImportID{}, 0),
-		target:    Target{ImportStatus: importing(machine.Import{Attempt: 1}), Level: protocol.Level7, HasClients: true, ResponseBytes: 1 << 30},
+		target:    Target{ImportStatus: importing(machine.Import{Attempt: 1}), Level: protocol.Serving, HasClients: true, ResponseBytes: 1 << 30},
 		roundTrip: 60 * time.Millisecond, bytesPerSecond: 25e6, now: time.Unix(1000, 0), events: make(map[int64][]func()),
 	}
 	item := slices.Concat([]byte{'k', 1, 'a', 1}, binary.AppendUvarint(nil, PageBytesDefault), make([]byte, PageBytesDefault))
@@ -132,7 +132,6 @@ func TestOnlyLongLinksGetACredit(t *testing.T) {
 			c.roundTrip, c.syncTime, c.bytesPerSecond = 4*time.Millisecond, 2*time.Millisecond, 1e9
 		},
 		"a slow disk": func(c *farCopy) { c.roundTrip, c.syncTime = time.Millisecond, 60*time.Millisecond },
-		"level 6":     func(c *farCopy) { c.target.Level = protocol.Level6 },
 	} {
 		c := newFarCopy()
 		change(c)

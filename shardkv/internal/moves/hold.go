@@ -4,7 +4,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
@@ -19,8 +18,8 @@ const (
 	backlogCheckEvery = 5 * time.Second
 )
 
-// holdMax limits how long one leader holds a move. The second copy takes disk space until the move ends, and below
-// level 7 the shard refuses large clears. After this time a first copy is given up, and a comparison continues.
+// holdMax limits how long one leader holds a move. The second copy takes disk space until the move ends.
+// After this time a first copy is given up, and a comparison continues.
 const holdMax = 6 * time.Hour
 
 // holdState is what an importer knows about the hold on its move.
@@ -101,7 +100,7 @@ func (v *Importer) mustWait(target Target) bool {
 	if target.Record.State == machine.ShardImporting {
 		return !target.Import.HasAllChunks && target.Import.Attempt == 1 && !v.hold.isSourceFrozen
 	}
-	if isEmpty := target.Import.Digest.Keys.Count == 0; target.Import.IsAwaited || (isEmpty && target.Level >= protocol.Level7) {
+	if target.Import.IsAwaited || target.Import.Digest.Keys.Count == 0 {
 		// A clear waits for the verification, or the source's copy still has the keys that clients have deleted.
 		return false
 	}

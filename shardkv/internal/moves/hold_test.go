@@ -16,10 +16,14 @@ func importing(progress machine.Import) *machine.ImportStatus {
 	return &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}, Import: progress}
 }
 
+// served returns the status of a copy with keys that the target serves, and has not verified.
+func served(bytes uint64) *machine.ImportStatus {
+	status := &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardOwned, CopiedBytes: bytes}}
+	status.Import.Digest.Keys.Count = 1
+	return status
+}
+
 func TestWhichStepsAHoldStops(t *testing.T) {
-	served := func(bytes uint64) *machine.ImportStatus {
-		return &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardOwned, CopiedBytes: bytes}}
-	}
 	for name, test := range map[string]struct {
 		status   *machine.ImportStatus
 		wantHeld bool
@@ -106,10 +110,9 @@ func TestTheBacklogIsComparedWithWhatWasCopied(t *testing.T) {
 }
 
 func TestAHoldHasATimeLimit(t *testing.T) {
-	served := &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardOwned, CopiedBytes: 1 << 30}}
 	for want, status := range map[flotillav1.PullRequest_Want]*machine.ImportStatus{
 		flotillav1.PullRequest_WANT_CANCEL: importing(machine.Import{Attempt: 1}),
-		flotillav1.PullRequest_WANT_SCAN:   served,
+		flotillav1.PullRequest_WANT_SCAN:   served(1 << 30),
 	} {
 		var importer Importer
 		target, start := Target{ImportStatus: status, IsHeld: true}, time.Unix(1000, 0)
@@ -128,12 +131,11 @@ func TestAHoldHasATimeLimit(t *testing.T) {
 // catchingUp is a move that fetches pages of changes, on a node whose rate allows one page a second.
 type catchingUp struct {
 	*Importers
-	now   time.Time
-	level uint32
+	now time.Time
 }
 
-func newCatchingUp(level uint32) *catchingUp {
-	c := &catchingUp{Importers: NewImporters(), now: time.Unix(1000, 0), level: level}
+func newCatchingUp() *catchingUp {
+	c := &catchingUp{Importers: NewImporters(), now: time.Unix(1000, 0)}
 	c.SetRate(1 << 10)
 	return c
 }
@@ -141,10 +143,10 @@ func newCatchingUp(level uint32) *catchingUp {
 // fetch gives the move of a shard a page if it asks for one. Otherwise it returns how long that move waits.
 func (c *catchingUp) fetch(shard shardmap.ShardID, progress machine.Import) time.Duration {
 	importer := c.Importer(ImportID{Shard: shard}, 0)
-	action := importer.Next(c.now, Target{ImportStatus: importing(progress), Level: c.level, PageBytes: 1 << 10})
+	action := importer.Next(c.now, Target{ImportStatus: importing(progress), Level: protocol.Serving, PageBytes: 1 << 10})
 	if action.Request != nil {
 		items := []*flotillav1.MoveItem{{Kind: 'k', Name: []byte("k"), Stored: make([]byte, 1<<10-1)}}
-		importer.OnResponse(c.now, action.Request, &flotillav1.PullResponse{Items: items, Checksum: wireform.ItemsChecksum(items), Level: c.level})
+		importer.OnResponse(c.now, action.Request, &flotillav1.PullResponse{Items: items, Checksum: wireform.ItemsChecksum(items), Level: protocol.Serving})
 		importer.fetch.pages = nil
 	}
 	return action.Delay
@@ -158,25 +160,20 @@ func (c *catchingUp) fetchChanges(t *testing.T) {
 }
 
 func TestChangesNeverWaitButCountAgainstTheRate(t *testing.T) {
-	for _, level := range []uint32{protocol.Level5, protocol.Level6} {
-		c := newCatchingUp(level)
-		c.fetch(2, machine.Import{})
-		for page := 1; page <= 10; page++ {
-			c.fetchChanges(t)
-			want := time.Second - rateBurst
-			if level >= protocol.Level6 {
-				want = min(time.Duration(1+page)*time.Second-rateBurst, copyrate.DebtMax)
-			}
-			if got := c.fetch(2, machine.Import{}); got != want {
-				t.Fatalf("level %d: after %d pages of changes, another copy waits %v, want %v", level, page, got, want)
-			}
+	c := newCatchingUp()
+	c.fetch(2, machine.Import{})
+	for page := 1; page <= 10; page++ {
+		c.fetchChanges(t)
+		want := min(time.Duration(1+page)*time.Second-rateBurst, copyrate.DebtMax)
+		if got := c.fetch(2, machine.Import{}); got != want {
+			t.Fatalf("after %d pages of changes, another copy waits %v, want %v", page, got, want)
 		}
 	}
 }
 
 func TestChangesLeaveOtherCopiesAShareOfTheRate(t *testing.T) {
 	const seconds = 100
-	c, pages := newCatchingUp(protocol.Level6), 0
+	c, pages := newCatchingUp(), 0
 	for range seconds {
 		c.fetchChanges(t)
 		c.fetchChanges(t)
@@ -192,7 +189,7 @@ func TestChangesLeaveOtherCopiesAShareOfTheRate(t *testing.T) {
 
 func TestAMoveThatWaitsForADiskNoticesItsEnd(t *testing.T) {
 	var importer Importer
-	target, now := Target{ImportStatus: importing(machine.Import{Attempt: 1}), FullDisks: "node 2", Level: protocol.Level7}, time.Unix(1000, 0)
+	target, now := Target{ImportStatus: importing(machine.Import{Attempt: 1}), FullDisks: "node 2", Level: protocol.Serving}, time.Unix(1000, 0)
 	for _, want := range []flotillav1.PullRequest_Want{flotillav1.PullRequest_WANT_BACKLOG, flotillav1.PullRequest_WANT_CANCEL} {
 		q := importer.Next(now, target).Request
 		if q.GetWant() != want {

@@ -220,7 +220,7 @@ func (v *Importer) Next(now time.Time, target Target) Action {
 		return v.waitWhileHeld(now, target)
 	case !progress.HasAllChunks && progress.Attempt == 1 && target.FullDisks != "":
 		// Only the first copy pauses. At any later step the source may have stopped serving the shard.
-		if target.Level >= protocol.Level7 && v.hold.takeCheck(now) {
+		if v.hold.takeCheck(now) {
 			// If a clear has ended the move, the partial copy only takes space.
 			return v.ask(target, flotillav1.PullRequest_WANT_BACKLOG, nil)
 		}
@@ -266,7 +266,7 @@ func (v *Importer) nextWhileServing(now time.Time, target Target) Action {
 	case awaitsOperator:
 		v.waitFor(now, "an operator: the stored copy differs from what was handed off, and both copies are kept")
 		return Action{}
-	case v.phase == differing && (target.Level < protocol.Level5 || v.mismatch.rechecks == rechecksMax):
+	case v.phase == differing && v.mismatch.rechecks == rechecksMax:
 		return v.propose(target.NewEntry(machine.MoveDiffers))
 	case v.phase == differing || v.phase == rechecking:
 		return v.recheck()
@@ -397,7 +397,7 @@ func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, page *Page
 	if r.GetHanded() != nil {
 		v.handOff.appliedAt = now.Add(-time.Duration(r.GetHanded().GetAgoUs()) * time.Microsecond)
 	}
-	if q.GetWant() != flotillav1.PullRequest_WANT_SCAN && r.GetLevel() >= protocol.Level6 {
+	if q.GetWant() != flotillav1.PullRequest_WANT_SCAN {
 		v.pace().CountChanges(now, PageBytes(r))
 	}
 	switch {

@@ -165,7 +165,8 @@ func TestOnlyTheFirstCopyWaitsForDiskSpace(t *testing.T) {
 	} {
 		target := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}, Import: test.progress}, FullDisks: "n2"}
 		var importer Importer
-		if action := importer.Next(time.Now(), target); (action.Request == nil) != test.wantPause {
+		action := importer.Next(time.Now(), target)
+		if isPaused := action.Request.GetWant() == flotillav1.PullRequest_WANT_BACKLOG; isPaused != test.wantPause {
 			t.Errorf("%s: got %+v, want a pause: %t", test.name, action, test.wantPause)
 		}
 	}

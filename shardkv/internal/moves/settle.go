@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -27,8 +26,6 @@ type Holdings struct {
 	isRecovered bool
 	// floor is raft.Membership.Floor of the group, a number that rises with each recovery.
 	floor raft.ReplicaID
-	// level is the group's feature level.
-	level uint32
 }
 
 type holding struct {
@@ -48,7 +45,7 @@ func ReadHoldings(view *statestore.View) (*Holdings, error) {
 	if err != nil {
 		return nil, err
 	}
-	hs := &Holdings{isRecovered: group.Unsettled(members.Floor), floor: members.Floor, level: group.Level}
+	hs := &Holdings{isRecovered: group.Unsettled(members.Floor), floor: members.Floor}
 	err = machine.EachShard(view, func(id shardmap.ShardID, record machine.ShardRecord) {
 		hs.shards = append(hs.shards, holding{shard: id, ShardRecord: record})
 	})
@@ -122,11 +119,7 @@ func (hs *Holdings) AdoptTable(group raft.GroupID, orderID machine.MigrationID, 
 		}
 	}
 	if len(entries) == 0 && hs.isRecovered {
-		settled := &machine.Settled{Floor: hs.floor}
-		if hs.level >= protocol.Level8 {
-			settled.Order = orderID
-		}
-		entries = append(entries, settled)
+		entries = append(entries, &machine.Settled{Floor: hs.floor, Order: orderID})
 	}
 	return entries
 }

@@ -4,7 +4,6 @@ import (
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
@@ -39,12 +38,9 @@ func TestWhichOldCopiesAreSettled(t *testing.T) {
 	}
 }
 
-// A replica of release 0.7.0 cannot decode the order.
-func TestSettledNamesItsOrderFromLevel8(t *testing.T) {
-	for level, want := range map[uint32]machine.Settled{protocol.Level7: {Floor: 4}, protocol.Level8: {Floor: 4, Order: 9}} {
-		holdings := Holdings{isRecovered: true, floor: 4, level: level}
-		if got := holdings.AdoptTable(2, 9, new(flotillav1.Settle))[0].(*machine.Settled); *got != want {
-			t.Errorf("at level %d the command is %+v, want %+v", level, *got, want)
-		}
+func TestSettledNamesItsOrder(t *testing.T) {
+	holdings, want := Holdings{isRecovered: true, floor: 4}, machine.Settled{Floor: 4, Order: 9}
+	if got := holdings.AdoptTable(2, 9, new(flotillav1.Settle))[0].(*machine.Settled); *got != want {
+		t.Errorf("the command is %+v, want %+v", *got, want)
 	}
 }

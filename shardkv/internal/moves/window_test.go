@@ -24,7 +24,7 @@ type pipe struct {
 }
 
 func newPipe(m *Importers, shard shardmap.ShardID, recordBytes int) *pipe {
-	target := Target{ImportStatus: importing(machine.Import{Attempt: 1}), Level: protocol.Level6}
+	target := Target{ImportStatus: importing(machine.Import{Attempt: 1}), Level: protocol.Serving}
 	return &pipe{Importer: m.Importer(ImportID{Shard: shard}, 0), target: target, recordBytes: recordBytes}
 }
 
@@ -146,10 +146,11 @@ func TestWhatStopsAFirstCopyAlsoStopsItsWindow(t *testing.T) {
 }
 
 func TestAHoldDelaysTheScanOfAServedCopy(t *testing.T) {
-	record := machine.ShardRecord{State: machine.ShardOwned, CopiedBytes: 1 << 30, Verification: machine.ByDigests}
+	status := served(1 << 30)
+	status.Record.Verification = machine.ByDigests
 	var importer Importer
 	for _, isHeld := range []bool{true, false} {
-		action := importer.Next(time.Unix(1000, 0), Target{ImportStatus: &machine.ImportStatus{Record: record}, IsHeld: isHeld})
+		action := importer.Next(time.Unix(1000, 0), Target{ImportStatus: status, IsHeld: isHeld})
 		if action.CheckDigest == isHeld || action.Request != nil {
 			t.Errorf("held: %t, and the next action is %+v", isHeld, action)
 		}

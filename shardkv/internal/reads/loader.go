@@ -6,7 +6,6 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/integrity"
@@ -44,7 +43,7 @@ func (s *Source) newLoader(passes passing) *loader {
 }
 
 func (l *loader) attach(env *batches.Env) {
-	env.Level = max(protocol.Level1, l.source.state.Level)
+	env.Level = l.source.state.Level
 	l.space = env.Space
 }
 

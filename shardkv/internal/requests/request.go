@@ -33,8 +33,6 @@ type Request struct {
 	Spread Spread
 	// FurtherShards is set if Read is a scan that continues in further shards.
 	FurtherShards *FurtherShards
-	// ScansBackwards is true if Read has a scan in descending order.
-	ScansBackwards bool
 	// Bytes is the size of the keys and values.
 	Bytes int
 	// Nearby is true for a linearizable read that a follower may answer, if it can do so soon.
@@ -108,7 +106,6 @@ func Decode(q *flotillav1.Request, sharding shardmap.Sharding, u *access.User) (
 	r.Bytes = c.totalBytes
 	if !c.hasWrites {
 		r.Read = machine.Query{Compares: compares, Ops: ops, Otherwise: otherwise}
-		r.ScansBackwards = c.scansBackwards
 		return r, nil
 	}
 	if c.scansBackwards {

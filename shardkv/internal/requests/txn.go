@@ -37,15 +37,6 @@ type TxnStep struct {
 	LiftsFences bool
 }
 
-// LimitToLevel drops the options that a group ignores at its feature level.
-func (t *TxnStep) LimitToLevel(level uint32) {
-	if p, isPrepare := t.Command.(*machine.Prepare); isPrepare && level < protocol.Level7 {
-		p.WantsResults = false
-		t.TakesOffer = false
-		t.TakesBatchOffer = false
-	}
-}
-
 // graceMax limits TxnStep.Grace, and so the extra time for which a failed client can keep keys locked.
 const graceMax = 30 * time.Second
 
@@ -93,7 +84,7 @@ func (t *TxnStep) Level() uint32 {
 	if d, isDecide := t.Command.(*machine.Decide); isDecide && (d.OpsFail || d.OtherwiseFails) {
 		return protocol.Level9
 	}
-	level := uint32(protocol.Level2)
+	var level uint32
 	for _, p := range t.Parts() {
 		level = max(level, machine.LevelOf(p.Ops), machine.LevelOf(p.Otherwise))
 	}

@@ -49,7 +49,7 @@ func inWorld(t *testing.T, test func(*world)) {
 			OnFatal: func(err error) { t.Error(err) }})
 		w.must(err)
 		defer func() { w.must(w.store.Close()) }()
-		w.must(w.store.Prepare(protocol.Level5))
+		w.must(w.store.Prepare(protocol.Serving))
 		w.replica = w.store.Replica(raft.ReplicaKey{Group: 2, Replica: 1})
 		w.giveBirth()
 		test(w)
@@ -59,7 +59,7 @@ func inWorld(t *testing.T, test func(*world)) {
 // giveBirth creates the shards. Each has had a value with pages.
 func (w *world) giveBirth() {
 	birth := &machine.Birth{Generation: 1}
-	commands := []machine.Command{&machine.RaiseLevel{Level: protocol.Level5}, birth}
+	commands := []machine.Command{&machine.RaiseLevel{Level: protocol.Serving}, birth}
 	for shard := range shardmap.ShardID(shardCount) {
 		birth.Shards = append(birth.Shards, shard)
 		put := machine.Op{Kind: machine.OpPut, Key: []byte("first"), Type: byte(keyspace.FlagLarge), Value: make([]byte, 10)}
