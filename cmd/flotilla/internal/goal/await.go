@@ -37,7 +37,7 @@ func Await(ctx context.Context, cluster *admin.Client, goal Goal, view View) (st
 	w := wait{cluster: cluster, goal: goal, view: view, respondedAt: time.Now()}
 	w.progress.Text = "the cluster has not responded"
 	interval := pollEvery
-	if goal.reads.queue {
+	if goal.needs.queue {
 		interval = queuePollEvery
 	}
 	for {
@@ -55,7 +55,7 @@ func Await(ctx context.Context, cluster *admin.Client, goal Goal, view View) (st
 		default:
 			// Nothing shows that an obstacle lasts during an outage.
 			w.blockedAt = time.Now()
-			w.announcer.missPoll()
+			w.noteFilter.missPoll()
 		}
 		if tick.Sleep(ctx, interval) != nil {
 			return "", fmt.Errorf("stopped waiting, but the order stands: %s", w.describe())
@@ -78,15 +78,15 @@ type wait struct {
 	// firstStatus is the first status of the wait.
 	firstStatus *flotillav1.ClusterStatus
 	absences    absences
-	scout       scout
-	announcer   announcer
-	// hindrance is the present one. If it is an obstacle, there has been one at each poll since blockedAt.
-	hindrance hindrance
+	deadEnds    deadEndFinder
+	noteFilter  noteFilter
+	// blocker is the present one. If it is an obstacle, there has been one at each poll since blockedAt.
+	blocker   blocker
 	blockedAt time.Time
 }
 
 func (w *wait) read(ctx context.Context) (f Facts, err error) {
-	if w.goal.reads.config {
+	if w.goal.needs.config {
 		if f.Config, err = admin.Call(ctx, w.cluster, flotillav1.ClusterClient.GetConfig, new(flotillav1.GetConfigRequest)); err != nil {
 			return f, err
 		}
@@ -94,28 +94,28 @@ func (w *wait) read(ctx context.Context) (f Facts, err error) {
 	if f.Map, err = w.cluster.Map(ctx); err != nil {
 		return f, err
 	}
-	if w.goal.reads.config {
+	if w.goal.needs.config {
 		list, err := admin.Call(ctx, w.cluster, flotillav1.ClusterClient.ListMoves, &flotillav1.ListMovesRequest{Active: true, Brief: true})
 		if err != nil {
 			return f, err
 		}
 		f.Moves = list.Moves
 	}
-	if w.goal.reads.queue {
+	if w.goal.needs.queue {
 		// Only the counts of the copies are needed.
 		if f.Queue, err = w.cluster.Copies(ctx, &flotillav1.ListCopiesRequest{Confirm: true, Limit: 1}); err != nil {
 			return f, err
 		}
 	}
 	// The settings come after the queue, which also looks balanced once balancing has been turned off.
-	if w.goal.reads.settings {
+	if w.goal.needs.settings {
 		if f.Settings, err = w.readSettings(ctx); err != nil {
 			return f, err
 		}
 	}
 	if !w.isStatusDenied {
-		f.Status, err = w.cluster.Status(ctx, w.goal.reads.shards)
-		w.isStatusDenied = admin.IsDenied(err) && !w.goal.reads.status
+		f.Status, err = w.cluster.Status(ctx, w.goal.needs.shards)
+		w.isStatusDenied = admin.IsDenied(err) && !w.goal.needs.status
 		if err != nil && !w.isStatusDenied {
 			return f, err
 		}
@@ -144,21 +144,21 @@ func (w *wait) judge(ctx context.Context, f Facts) (isReached bool, err error) {
 		return false, fmt.Errorf("the order was undone: %s", p.Undone)
 	}
 	if p.Left != w.progress.Left {
-		w.scout.reset(now)
+		w.deadEnds.reset(now)
 		w.blockedAt, w.advancedAt = now, now
 	}
 	if w.progress = p; p.Left == 0 {
 		return true, nil
 	}
 	w.view.Update(p, f.Status)
-	next := w.goal.hindrance(f, p, w.deadEnd(ctx, f, now))
-	if w.hindrance.text == "" || w.hindrance.endsByItself {
+	next := w.goal.blocker(f, p, w.deadEnd(ctx, f, now))
+	if w.blocker.text == "" || w.blocker.endsByItself {
 		w.blockedAt = now
 	}
-	if w.announcer.isDue(next, now) {
+	if w.noteFilter.isDue(next, now) {
 		w.view.Note(next.text)
 	}
-	w.hindrance = next
+	w.blocker = next
 	if next.text != "" && !next.endsByItself && now.Sub(w.blockedAt) >= Patience {
 		return false, fmt.Errorf("the goal cannot be reached now, but the order stands: %s", w.describe())
 	}
@@ -168,27 +168,27 @@ func (w *wait) judge(ctx context.Context, f Facts) (isReached bool, err error) {
 // deadEnd says why the planner will not reach the goal, or returns "" if nothing shows that. Work that copies nothing has
 // no dry run, and a time limit instead.
 func (w *wait) deadEnd(ctx context.Context, f Facts, now time.Time) string {
-	kind := w.goal.workFor(w.progress)
+	kind := w.goal.copiesLeft(w.progress)
 	if kind != noCopies || f.Awaited != "" {
 		w.advancedAt = now
 	}
 	switch {
 	case now.Sub(w.advancedAt) >= standstillMax:
 		return fmt.Sprintf("nothing has changed for %v; see flotilla status", standstillMax)
-	case w.goal.reads.queue:
+	case w.goal.needs.queue:
 		return blockedQueue(f.Queue)
 	case kind == noCopies || w.goal.paused(f, w.progress).text != "":
-		w.scout.reset(now)
-	case w.scout.isDue(f, now):
-		w.scout.check(ctx, w.cluster, w.goal, f)
+		w.deadEnds.reset(now)
+	case w.deadEnds.isDue(f, now):
+		w.deadEnds.check(ctx, w.cluster, w.goal, f)
 	}
-	return w.scout.deadEnd
+	return w.deadEnds.deadEnd
 }
 
 // describe says what is left, and what holds it up.
 func (w *wait) describe() string {
-	if w.hindrance.text == "" {
+	if w.blocker.text == "" {
 		return w.progress.Text
 	}
-	return w.progress.Text + ", and " + w.hindrance.text
+	return w.progress.Text + ", and " + w.blocker.text
 }

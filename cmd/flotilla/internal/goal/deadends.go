@@ -2,10 +2,15 @@ package goal
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 const (
@@ -17,8 +22,8 @@ const (
 	dryRunBackoffMax = 30 * time.Minute
 )
 
-// scout asks the planner whether it will reach a goal.
-type scout struct {
+// deadEndFinder asks the planner for a dry run, to learn whether it will reach a goal.
+type deadEndFinder struct {
 	// deadEnd is the last result. checkedAt is the time of that check, or of the last progress.
 	deadEnd   string
 	checkedAt time.Time
@@ -30,9 +35,9 @@ type scout struct {
 }
 
 // reset forgets the last result, and puts off the next check.
-func (s *scout) reset(now time.Time) { s.deadEnd, s.checkedAt = "", now }
+func (s *deadEndFinder) reset(now time.Time) { s.deadEnd, s.checkedAt = "", now }
 
-func (s *scout) isDue(f Facts, now time.Time) bool {
+func (s *deadEndFinder) isDue(f Facts, now time.Time) bool {
 	copying := f.Status.GetProgress()
 	isBusy := copying != nil && !copying.Paused && copying.IdleMs < dryRunIdle.Milliseconds()
 	if isBusy && s.deadEnd == "" {
@@ -42,7 +47,7 @@ func (s *scout) isDue(f Facts, now time.Time) bool {
 }
 
 // noteDryRun records how a dry run has ended. In a very large cluster each one times out, so the waits between them grow.
-func (s *scout) noteDryRun(began, now time.Time, err error) {
+func (s *deadEndFinder) noteDryRun(began, now time.Time, err error) {
 	s.dryRunTook = 0
 	if err == nil {
 		s.dryRunTook, s.backoff = now.Sub(began), 0
@@ -54,7 +59,7 @@ func (s *scout) noteDryRun(began, now time.Time, err error) {
 
 // check renews the field deadEnd. Without a dry run it relies on the queue, which is cheap, but shows a dead end only
 // when all other work has ended. A call that fails proves nothing.
-func (s *scout) check(ctx context.Context, cluster *admin.Client, goal Goal, f Facts) {
+func (s *deadEndFinder) check(ctx context.Context, cluster *admin.Client, goal Goal, f Facts) {
 	var forecast *flotillav1.Foresight
 	if began := time.Now(); !began.Before(s.retryAt) {
 		response, err := admin.Call(ctx, cluster, flotillav1.ClusterClient.ChangeCluster, &flotillav1.ChangeClusterRequest{DryRun: true})
@@ -71,4 +76,75 @@ func (s *scout) check(ctx context.Context, cluster *admin.Client, goal Goal, f F
 	if m, err := cluster.Map(ctx); err == nil && m.Revision == f.Map.Revision {
 		s.deadEnd = goal.deadEnd(f, forecast)
 	}
+}
+
+// deadEnd says why a dry run of the planner does not reach the goal, or returns "" if it does.
+func (g Goal) deadEnd(f Facts, forecast *flotillav1.Foresight) string {
+	if forecast.GetCutShort() || g.check(f.after(forecast)).Left == 0 {
+		return ""
+	}
+	const reasonsMax = 3
+	reasons := slices.Clone(forecast.WaitingFor[:min(len(forecast.WaitingFor), reasonsMax)])
+	var down []uint64
+	for _, n := range f.Map.GetNodes() {
+		if n.State == "down" {
+			down = append(down, n.Id)
+		}
+	}
+	if len(down) > 0 {
+		reasons = append(reasons, "there is no response from "+listText("node", down))
+	}
+	if len(reasons) == 0 {
+		reasons = append(reasons, "no node can take the data")
+	}
+	return "the planner finds no way (" + strings.Join(reasons, "; ") + "): start or add nodes, or make room"
+}
+
+// blockedQueue says what blocks the planner, or returns "" if it has work that goes on or begins by itself.
+func blockedQueue(q *flotillav1.ListCopiesResponse) string {
+	passes := func(o *flotillav1.BalanceObstacle) bool {
+		return o.Kind != flotillav1.BalanceObstacle_KIND_BLOCKED || slices.Contains([]string{"probation", "zone-wait", "maintenance"}, o.Cause)
+	}
+	// A balanced cluster can have an obstacle too: busy nodes that hold up a move which nobody waits for.
+	if q.GetBalanced() || slices.ContainsFunc(q.GetObstacles(), passes) {
+		return ""
+	}
+	return strings.Join(ObstacleTexts(q, flotillav1.BalanceObstacle_KIND_BLOCKED), "; ")
+}
+
+// after returns the facts as they would be at the end of a dry run.
+func (f Facts) after(forecast *flotillav1.Foresight) Facts {
+	end := Facts{Config: f.Config, Settings: f.Settings, Map: proto.CloneOf(f.Map), Status: new(flotillav1.ClusterStatus)}
+	for _, change := range forecast.Shards {
+		if change.Shard < uint64(len(end.Map.Shards)) {
+			end.Map.Shards[change.Shard].Group = change.To
+		}
+	}
+	// The planner may also assign shards anew, and a dry run ends when all are where it wants them.
+	if f.Config != nil {
+		end.Config = proto.CloneOf(f.Config)
+		for _, change := range forecast.Shards {
+			if change.Shard < uint64(len(end.Config.Shards)) {
+				end.Config.Shards[change.Shard] = change.To
+			}
+		}
+	}
+	for _, change := range forecast.Replicas {
+		if g := end.group(change.Group); g != nil {
+			g.Members = report.ConvertAll(change.After, func(node uint64) *flotillav1.GroupMember { return &flotillav1.GroupMember{NodeId: node} })
+		}
+	}
+	for _, change := range forecast.Leaders {
+		if g := end.group(change.Group); g != nil {
+			g.PreferredNode = change.To
+		}
+	}
+	end.Map.Groups = slices.DeleteFunc(end.Map.Groups, func(g *flotillav1.Group) bool { return len(g.Members) == 0 })
+	for _, g := range end.Map.Groups {
+		for _, m := range g.Members {
+			m.Learner = false
+		}
+		end.Status.Groups = append(end.Status.Groups, &flotillav1.GroupStatus{Id: g.Id, LeaderNode: g.PreferredNode})
+	}
+	return end
 }

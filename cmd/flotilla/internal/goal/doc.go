@@ -1,7 +1,7 @@
 // Package goal waits until a cluster has carried out an operator's order, for the flag --wait.
 //
-// A [Goal] is a pure function from [Facts] about the cluster to a [Progress]. [Await] polls the facts with calls that
-// work at every feature level. A wait ends in one of three ways:
+// A [Goal] is a pure function from [Facts] about the cluster to a [Progress]. [Await] polls the facts. The cluster
+// keeps no record of what a single order has left to do, so only the command can tell. A wait ends in one of three ways:
 //
 //   - The goal is reached.
 //   - The goal is undone, by another order, a cancellation or a failed move.

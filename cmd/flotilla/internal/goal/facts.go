@@ -1,14 +1,9 @@
 package goal
 
 import (
-	"fmt"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/phrase"
-	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 // Facts are what one poll has learned. Config, Map and Moves are read in this order. So if the config shows that work
@@ -97,81 +92,15 @@ func countVoters(g *flotillav1.Group) (count int) {
 	return count
 }
 
-// learnerWork returns the kind of work that it takes for the learners of the groups to catch up.
-func (f Facts) learnerWork(groups []uint64) work {
+// learnerCopies returns the kind of copies that the learners of the groups need.
+func (f Facts) learnerCopies(groups []uint64) copyKind {
 	hasLearner := func(id uint64) bool { return countVoters(f.group(id)) < len(f.group(id).GetMembers()) }
 	isHeld := func(r *flotillav1.HeldReplica) bool { return slices.Contains(groups, r.Group) }
 	switch {
 	case slices.ContainsFunc(f.Status.GetHolds().GetReplicas(), isHeld):
-		return copies
+		return orderedCopies
 	case slices.ContainsFunc(groups, hasLearner):
-		return repairs
+		return repairCopies
 	}
 	return noCopies
-}
-
-// settingValue returns the value of a setting, or "" if it is unknown.
-func settingValue(settings *flotillav1.ClusterSettings, name string) string {
-	for _, s := range settings.GetSettings() {
-		if s.Name == name {
-			return s.Value
-		}
-	}
-	return ""
-}
-
-// shardsLeft returns the progress of shards toward the groups that the config assigns them to.
-func (f Facts) shardsLeft(shards []uint64, reached string) Progress {
-	moving := make(map[uint64]bool)
-	for _, m := range f.Moves {
-		moving[m.Shard] = true
-	}
-	var left, groups []uint64
-	for _, shard := range shards {
-		if moving[shard] || f.server(shard) != f.owner(shard) {
-			left, groups = append(left, shard), append(groups, f.server(shard), f.owner(shard))
-		}
-	}
-	if len(left) == 0 {
-		return Progress{Text: reached}
-	}
-	return Progress{Left: len(left), Text: fmt.Sprintf("%s left to move: %s", phrase.Count(len(left), "shard"), listText("shard", left)),
-		groups: groups, shards: left}
-}
-
-// after returns the facts as they would be at the end of a dry run.
-func (f Facts) after(forecast *flotillav1.Foresight) Facts {
-	end := Facts{Config: f.Config, Settings: f.Settings, Map: proto.CloneOf(f.Map), Status: new(flotillav1.ClusterStatus)}
-	for _, change := range forecast.Shards {
-		if change.Shard < uint64(len(end.Map.Shards)) {
-			end.Map.Shards[change.Shard].Group = change.To
-		}
-	}
-	// The planner may also assign shards anew, and a dry run ends when all are where it wants them.
-	if f.Config != nil {
-		end.Config = proto.CloneOf(f.Config)
-		for _, change := range forecast.Shards {
-			if change.Shard < uint64(len(end.Config.Shards)) {
-				end.Config.Shards[change.Shard] = change.To
-			}
-		}
-	}
-	for _, change := range forecast.Replicas {
-		if g := end.group(change.Group); g != nil {
-			g.Members = report.ConvertAll(change.After, func(node uint64) *flotillav1.GroupMember { return &flotillav1.GroupMember{NodeId: node} })
-		}
-	}
-	for _, change := range forecast.Leaders {
-		if g := end.group(change.Group); g != nil {
-			g.PreferredNode = change.To
-		}
-	}
-	end.Map.Groups = slices.DeleteFunc(end.Map.Groups, func(g *flotillav1.Group) bool { return len(g.Members) == 0 })
-	for _, g := range end.Map.Groups {
-		for _, m := range g.Members {
-			m.Learner = false
-		}
-		end.Status.Groups = append(end.Status.Groups, &flotillav1.GroupStatus{Id: g.Id, LeaderNode: g.PreferredNode})
-	}
-	return end
 }

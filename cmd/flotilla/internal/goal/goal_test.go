@@ -101,7 +101,7 @@ func TestADryRunFindsDeadEnds(t *testing.T) {
 	}
 }
 
-func TestHindrances(t *testing.T) {
+func TestBlockers(t *testing.T) {
 	type status = *flotillav1.ClusterStatus
 	for _, c := range []struct {
 		change       func(status)
@@ -124,7 +124,7 @@ func TestHindrances(t *testing.T) {
 		f, g := someFacts(), Shards(map[uint64]uint64{0: 3})
 		c.change(f.Status)
 		f.Awaited = new(absences).update(f, time.Now())
-		if got := g.hindrance(f, g.check(f), ""); !strings.Contains(got.text, c.text) || (got.text == "") != (c.text == "") || got.endsByItself != c.endsByItself {
+		if got := g.blocker(f, g.check(f), ""); !strings.Contains(got.text, c.text) || (got.text == "") != (c.text == "") || got.endsByItself != c.endsByItself {
 			t.Errorf("got %+v, want %q and endsByItself = %t", got, c.text, c.endsByItself)
 		}
 	}
@@ -154,7 +154,7 @@ func TestWhatAPauseHolds(t *testing.T) {
 	} {
 		f.Map.Replicas = c.replicas
 		p := c.goal.check(f)
-		if got := c.goal.hindrance(f, p, ""); p.Left == 0 || strings.Contains(got.text, "paused") != c.isHeld {
+		if got := c.goal.blocker(f, p, ""); p.Left == 0 || strings.Contains(got.text, "paused") != c.isHeld {
 			t.Errorf("%s: got %+v and %+v, want isHeld = %t", name, p, got, c.isHeld)
 		}
 	}
@@ -208,7 +208,7 @@ func TestAQueueIsADeadEndIfNothingPasses(t *testing.T) {
 }
 
 func TestFailingDryRunsBecomeRare(t *testing.T) {
-	var s scout
+	var s deadEndFinder
 	began, count := time.Now(), 0
 	for now := began; now.Sub(began) < time.Hour; now = now.Add(dryRunIdle) {
 		if !now.Before(s.retryAt) {

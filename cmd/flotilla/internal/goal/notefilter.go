@@ -2,21 +2,21 @@ package goal
 
 import "time"
 
-// momentMax is how long a group must lack a leader before the user hears of it. A poll also finds none while a leader
+// leaderlessGrace is how long a group must lack a leader before the user hears of it. A poll also finds none while a leader
 // hands over, or while a group is created or removed. That takes a few round trips, and so less than this even between
 // distant zones.
-const momentMax = 2 * time.Second
+const leaderlessGrace = 2 * time.Second
 
-// announcer decides when the user hears of a hindrance.
-type announcer struct {
+// noteFilter decides when the user hears of a blocker.
+type noteFilter struct {
 	// announced is the text that the user has heard last. It is empty once nothing holds the goal up.
 	announced string
 	// leaderlessSince says since when a group has lacked a leader. It has only the groups of the last poll.
 	leaderlessSince map[uint64]time.Time
 }
 
-// isDue takes the hindrance of each poll, and reports whether the user should hear of it now.
-func (a *announcer) isDue(h hindrance, now time.Time) bool {
+// isDue takes the blocker of each poll, and reports whether the user should hear of it now.
+func (a *noteFilter) isDue(h blocker, now time.Time) bool {
 	isMomentary := len(h.leaderless) > 0
 	leaderlessSince := make(map[uint64]time.Time, len(h.leaderless))
 	for _, group := range h.leaderless {
@@ -25,7 +25,7 @@ func (a *announcer) isDue(h hindrance, now time.Time) bool {
 			since = now
 		}
 		leaderlessSince[group] = since
-		if now.Sub(since) >= momentMax {
+		if now.Sub(since) >= leaderlessGrace {
 			isMomentary = false
 		}
 	}
@@ -38,6 +38,6 @@ func (a *announcer) isDue(h hindrance, now time.Time) bool {
 }
 
 // missPoll takes a poll that has failed. Nothing shows that a group lacked a leader meanwhile.
-func (a *announcer) missPoll() {
+func (a *noteFilter) missPoll() {
 	a.leaderlessSince = nil
 }

@@ -28,10 +28,10 @@ func TestAMomentWithoutALeaderIsNotAnnounced(t *testing.T) {
 		{"a lasting loss beside hand-overs", []poll{two, both, two}, []int{2}},
 		{"a lasting loss of a node that may return", []poll{awaited, awaited, awaited}, []int{2}},
 		{"hand-overs around an outage", []poll{two, {fails: true}, two}, nil},
-		{"a hand-over during another hindrance", []poll{noWay, two, noWay}, []int{0}},
-		{"a hindrance that comes back", []poll{noWay, {}, noWay}, []int{0, 2}},
+		{"a hand-over during another blocker", []poll{noWay, two, noWay}, []int{0}},
+		{"a blocker that comes back", []poll{noWay, {}, noWay}, []int{0, 2}},
 	} {
-		var a announcer
+		var a noteFilter
 		var announced []int
 		for i, p := range c.polls {
 			if p.fails {
@@ -45,7 +45,7 @@ func TestAMomentWithoutALeaderIsNotAnnounced(t *testing.T) {
 					group.LeaderNode = 0
 				}
 			}
-			if a.isDue(g.hindrance(f, g.check(f), p.deadEnd), time.Unix(int64(i), 0)) {
+			if a.isDue(g.blocker(f, g.check(f), p.deadEnd), time.Unix(int64(i), 0)) {
 				announced = append(announced, i)
 			}
 		}
