@@ -220,7 +220,7 @@ func (l *copyList) addQueued(c planner.Copy, receivedBytes int64) {
 
 // addForecast adds the copies of a forecast that are not in the queue. The forecast may be older than the state, so it
 // also skips those that are complete.
-func (l *copyList) addForecast(f planner.Foresight) {
+func (l *copyList) addForecast(f planner.Forecast) {
 	for _, change := range f.Replicas {
 		if g, exists := l.state.Group(change.Group); exists && !change.Created && g.ID != raft.ConfigGroup {
 			l.addForecastReplicas(g, change)

@@ -25,7 +25,7 @@ func TestACopyIsListedOnce(t *testing.T) {
 		{Kind: planner.ShardCopy, Urgency: planner.UrgencyOrder, Shard: 0, From: 2, Group: 3, Move: 9},
 		{Kind: planner.ReplicaCopy, Urgency: planner.UrgencyDrain, Group: 2, Replica: 7, Node: 4},
 	}}
-	var forecast planner.Foresight
+	var forecast planner.Forecast
 	for shard := range shardmap.ShardID(4) {
 		forecast.Shards = append(forecast.Shards, planner.ShardChange{Shard: shard, From: 2, To: 3})
 	}

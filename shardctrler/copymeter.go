@@ -293,7 +293,7 @@ func activityOf(m *flotillav1.MoveReport) activity {
 }
 
 // addForecast adds the copies that the planner is expected to order.
-func (c copySet) addForecast(f planner.Foresight) {
+func (c copySet) addForecast(f planner.Forecast) {
 	moving := c.state.MovingShards()
 	for _, change := range f.Shards {
 		if _, running := moving[change.Shard]; !running && c.state.Shards[change.Shard].Group == change.From {

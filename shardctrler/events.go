@@ -49,13 +49,13 @@ func eventsAfter(s *topology.State, afterID topology.EventID, limit int) []*flot
 }
 
 func eventToWire(e topology.Event, names phrase.Names) *flotillav1.Event {
-	deed := e.Deed()
+	audit := e.Audit()
 	w := &flotillav1.Event{
 		Id: uint64(e.ID), Time: topology.TimeText(e.Time), Kind: e.Kind, Subject: e.Subject, Name: names(storedtext.NodeOfSubject(e.Subject)),
 		Reason: strings.ToValidUTF8(showReason(e, names), "?"), Operation: uint64(e.Operation), Decision: uint64(e.Decision),
-		User: strings.ToValidUTF8(e.User, "?"), Host: strings.ToValidUTF8(deed.Host, "?"), ByPerson: deed.IsOrder || deed.Clear != nil,
+		User: strings.ToValidUTF8(e.User, "?"), Host: strings.ToValidUTF8(audit.Host, "?"), ByPerson: audit.IsOrder || audit.Clear != nil,
 	}
-	if c := deed.Clear; c != nil {
+	if c := audit.Clear; c != nil {
 		w.Time, w.Cleared = clears.TimeText(c.Before), clearwire.EncodeRange(c.Range)
 		if c.Last > c.Before {
 			w.LastRequest = clears.TimeText(c.Last)
@@ -86,7 +86,7 @@ func (l *orderLog) write(s *topology.State, after topology.EventID) {
 	}
 	var lastDecision topology.DecisionID
 	for _, e := range s.Events[first:] {
-		if !e.Deed().IsOrder || e.Time < l.since || (e.Decision != 0 && e.Decision == lastDecision) {
+		if !e.Audit().IsOrder || e.Time < l.since || (e.Decision != 0 && e.Decision == lastDecision) {
 			continue
 		}
 		lastDecision = e.Decision

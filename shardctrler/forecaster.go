@@ -27,7 +27,7 @@ type forecaster struct {
 	// mu guards the fields below.
 	mu sync.Mutex
 	// last was made from the state basis, at beganAt, and that took the given time. It is empty if it has failed.
-	last    planner.Foresight
+	last    planner.Forecast
 	basis   *topology.State
 	beganAt time.Time
 	took    time.Duration
@@ -49,20 +49,20 @@ func (f *forecaster) run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case r := <-f.requests:
-			f.foresee(ctx, r)
+			f.compute(ctx, r)
 		}
 	}
 }
 
-func (f *forecaster) foresee(ctx context.Context, r forecastRequest) {
+func (f *forecaster) compute(ctx context.Context, r forecastRequest) {
 	ctx, cancel := context.WithTimeout(ctx, forecastTimeout)
 	defer cancel()
 	began := time.Now()
 	// After a failure, only the copies in the queue are shown.
-	foresight, _ := planner.Foresee(ctx.Err, r.state, r.observed, planner.WhatIf{})
+	forecast, _ := planner.Predict(ctx.Err, r.state, r.observed, planner.WhatIf{})
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.last = planner.Foresight{Shards: foresight.Shards, Replicas: foresight.Replicas}
+	f.last = planner.Forecast{Shards: forecast.Shards, Replicas: forecast.Replicas}
 	f.basis, f.beganAt, f.took = r.state, began, time.Since(began)
 	close(f.done)
 	f.done = nil
@@ -70,7 +70,7 @@ func (f *forecaster) foresee(ctx context.Context, r forecastRequest) {
 
 // get returns the last forecast. If a new one is due, it first waits for that until ctx ends. isPending is true if the
 // new one is not complete by then.
-func (f *forecaster) get(ctx context.Context, s *topology.State, observed topology.Observed) (forecast planner.Foresight, isPending bool) {
+func (f *forecaster) get(ctx context.Context, s *topology.State, observed topology.Observed) (forecast planner.Forecast, isPending bool) {
 	if done := f.requestIfDue(forecastRequest{s, observed}); done != nil {
 		select {
 		case <-done:

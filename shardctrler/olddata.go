@@ -62,7 +62,7 @@ func (c *Controller) awaitMembers(ctx context.Context, isForced bool) bool {
 		return true
 	}
 	for ctx.Err() == nil {
-		members := survey(ctx, newLevelSurvey(m, nil), localUpgradeSteps{c}).nodes
+		members := askMembers(ctx, newClusterLevels(m, nil), localUpgradeSteps{c}).nodes
 		mayRaise, waitingFor := mayRaiseFiles(members, isForced)
 		if mayRaise {
 			c.logger.Info("upgrading the data of an earlier release", "level", protocol.Serving)
@@ -78,7 +78,7 @@ func (c *Controller) awaitMembers(ctx context.Context, isForced bool) bool {
 
 // mayRaiseFiles decides whether a node prepares its files for protocol.Serving, which ends its way back. It does so if
 // that cuts off no member, or if another member has already decided it. Otherwise it says what it waits for.
-func mayRaiseFiles(members []*surveyedNode, isForced bool) (mayRaise bool, waitingFor string) {
+func mayRaiseFiles(members []*memberLevels, isForced bool) (mayRaise bool, waitingFor string) {
 	var old, silent []string
 	for _, n := range members {
 		switch {
@@ -151,7 +151,7 @@ func (c *Controller) yieldGroups(ctx context.Context, host Groups, m *shardmap.M
 		return
 	}
 	responses := make(map[raft.NodeID]*flotillav1.PrepareLevelResponse)
-	for _, n := range survey(ctx, newLevelSurvey(m, nil), localUpgradeSteps{c}).nodes {
+	for _, n := range askMembers(ctx, newClusterLevels(m, nil), localUpgradeSteps{c}).nodes {
 		responses[n.id] = n.response
 	}
 	for _, g := range led {

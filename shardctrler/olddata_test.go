@@ -9,25 +9,25 @@ import (
 )
 
 func TestWhenANodeRaisesItsFiles(t *testing.T) {
-	member := func(name string, highest, prepared uint32) *surveyedNode {
-		return &surveyedNode{name: name, response: &flotillav1.PrepareLevelResponse{Highest: highest, Prepared: prepared}}
+	member := func(name string, highest, prepared uint32) *memberLevels {
+		return &memberLevels{name: name, response: &flotillav1.PrepareLevelResponse{Highest: highest, Prepared: prepared}}
 	}
 	const below = protocol.Serving - 1
 	self, lastRelease := member("self", protocol.Highest, below), member("last", protocol.Serving, below)
-	prepared, old, silent := member("prepared", protocol.Highest, protocol.Serving), member("old", below, below), &surveyedNode{name: "silent"}
+	prepared, old, silent := member("prepared", protocol.Highest, protocol.Serving), member("old", below, below), &memberLevels{name: "silent"}
 	for _, c := range []struct {
-		members  []*surveyedNode
+		members  []*memberLevels
 		isForced bool
 		// want is a part of what the node waits for, or empty if it goes on.
 		want string
 	}{
-		{[]*surveyedNode{self}, false, ""},
-		{[]*surveyedNode{self, lastRelease}, false, ""},
-		{[]*surveyedNode{self, lastRelease, silent}, false, "(silent)"},
-		{[]*surveyedNode{self, lastRelease, silent}, true, ""},
-		{[]*surveyedNode{self, old, silent}, false, "(old): stop all nodes"},
-		{[]*surveyedNode{self, old, silent}, true, "(old): stop all nodes"},
-		{[]*surveyedNode{self, old, silent, prepared}, false, ""},
+		{[]*memberLevels{self}, false, ""},
+		{[]*memberLevels{self, lastRelease}, false, ""},
+		{[]*memberLevels{self, lastRelease, silent}, false, "(silent)"},
+		{[]*memberLevels{self, lastRelease, silent}, true, ""},
+		{[]*memberLevels{self, old, silent}, false, "(old): stop all nodes"},
+		{[]*memberLevels{self, old, silent}, true, "(old): stop all nodes"},
+		{[]*memberLevels{self, old, silent, prepared}, false, ""},
 	} {
 		mayRaise, waitingFor := mayRaiseFiles(c.members, c.isForced)
 		if mayRaise != (c.want == "") || !strings.Contains(waitingFor, c.want) {

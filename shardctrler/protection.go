@@ -76,7 +76,7 @@ type accessReview struct {
 }
 
 // reviewAccess reviews the responses of all nodes.
-func reviewAccess(s *topology.State, nodes []*surveyedNode, o UpgradeOrder) (r accessReview) {
+func reviewAccess(s *topology.State, nodes []*memberLevels, o UpgradeOrder) (r accessReview) {
 	nodeNames := make(map[string]bool)
 	var seen []*flotillav1.SeenClient
 	for _, n := range nodes {

@@ -14,7 +14,7 @@ func TestAClientWithTheCommonNameOfTheNodesHoldsUpTheUpgrade(t *testing.T) {
 	job := &flotillav1.SeenClient{Door: "grpc", Name: name, Host: "job", IsServer: new(true), MayBeNode: true, LastMs: 2}
 	review := func(o UpgradeOrder, clients ...*flotillav1.SeenClient) string {
 		response := &flotillav1.PrepareLevelResponse{CertificateNames: [][]byte{name}, Clients: clients}
-		return strings.Join(reviewAccess(new(topology.State), []*surveyedNode{{id: 1, response: response}}, o).obstacles, "\n")
+		return strings.Join(reviewAccess(new(topology.State), []*memberLevels{{id: 1, response: response}}, o).obstacles, "\n")
 	}
 	for _, o := range []UpgradeOrder{{}, {AdoptClients: true}, {Force: true, Caller: "flotilla"}} {
 		if got := review(o, app, job); !strings.Contains(got, `"flotilla" (last seen from app`) {

@@ -37,7 +37,7 @@ type progressWatch struct {
 	meter copyMeter
 	// sizes has the last reported size of each group. It is nil before the first measurement.
 	sizes    map[raft.GroupID]*flotillav1.GroupSize
-	forecast planner.Foresight
+	forecast planner.Forecast
 	// forecastDue is when to ask for the next forecast.
 	forecastDue time.Time
 	// lastRunning is when a copy was last seen to run.
@@ -71,7 +71,7 @@ func (l *reconcilerLoop) measureProgress(ctx context.Context, reports []*flotill
 	}
 	if len(copies.openCopies) == 0 && !isRunning {
 		w.lastRunning = time.Time{}
-		w.forecast = planner.Foresight{}
+		w.forecast = planner.Forecast{}
 	}
 	isHeld := isEverythingHeld(s)
 	if isHeld {

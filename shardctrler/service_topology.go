@@ -153,14 +153,14 @@ func dryRunResponse(ctx context.Context, s *topology.State, observed topology.Ob
 	for _, id := range r.LoseNodes {
 		whatIf.Lose = append(whatIf.Lose, raft.NodeID(id))
 	}
-	forecast, err := planner.Foresee(ctx.Err, s, observed, whatIf)
+	forecast, err := planner.Predict(ctx.Err, s, observed, whatIf)
 	if err != nil {
 		return nil, err
 	}
-	return &flotillav1.ChangeClusterResponse{Foresight: foresightToWire(forecast, s.Names())}, nil
+	return &flotillav1.ChangeClusterResponse{Foresight: forecastToWire(forecast, s.Names())}, nil
 }
 
-func foresightToWire(f planner.Foresight, namer phrase.Names) *flotillav1.Foresight {
+func forecastToWire(f planner.Forecast, namer phrase.Names) *flotillav1.Foresight {
 	w := &flotillav1.Foresight{WaitingFor: f.Waits, CopiedBytes: f.Copied, CutShort: new(f.IsCutShort)}
 	for _, n := range f.Nodes {
 		w.Nodes = append(w.Nodes, &flotillav1.NodeChange{NodeId: uint64(n.Node), Name: n.Name, BytesBefore: n.Before, BytesAfter: n.After, DiskTotal: n.Disk})

@@ -90,7 +90,7 @@ func (c *Controller) upgradeStatus(ctx context.Context) (*flotillav1.UpgradeStat
 	if err != nil {
 		return nil, err
 	}
-	levels := survey(ctx, newLevelSurvey(s.Map(), s), localUpgradeSteps{c})
+	levels := askMembers(ctx, newClusterLevels(s.Map(), s), localUpgradeSteps{c})
 	levels.reviewAccess(s, UpgradeOrder{})
 	answer := levels.status()
 	if levels.blocked() {
@@ -154,7 +154,7 @@ func RaiseClusterLevel(ctx context.Context, steps UpgradeSteps, o UpgradeOrder) 
 		if err != nil {
 			return nil, nil, err
 		}
-		levels := survey(ctx, newLevelSurvey(s.Map(), s), steps)
+		levels := askMembers(ctx, newClusterLevels(s.Map(), s), steps)
 		if o.Level != 0 {
 			levels.targetLevel = o.Level
 		}
@@ -207,19 +207,19 @@ func (a localUpgradeSteps) RaiseLevel(ctx context.Context, c topology.RaiseLevel
 	return err
 }
 
-// levelSurvey holds the feature levels that the members of the cluster have reported.
-type levelSurvey struct {
+// clusterLevels holds the feature levels that the members of the cluster have reported.
+type clusterLevels struct {
 	// level is the cluster's current level.
 	level uint32
 	// targetLevel is the level to raise the cluster to.
 	targetLevel uint32
-	nodes       []*surveyedNode
+	nodes       []*memberLevels
 	// access is zero unless the cluster is about to reach level 9.
 	access accessReview
 }
 
-// surveyedNode is a member of the cluster with its response.
-type surveyedNode struct {
+// memberLevels is a member of the cluster with its response.
+type memberLevels struct {
 	id   raft.NodeID
 	name string
 	// version is the version that the node has registered, or empty if that is unknown.
@@ -232,15 +232,15 @@ type surveyedNode struct {
 	err error
 }
 
-// newLevelSurvey returns a survey of the members in a map, without responses. s is the state that the map was made
+// newClusterLevels lists the members in a map, without responses. s is the state that the map was made
 // from, or nil.
-func newLevelSurvey(m *shardmap.Map, s *topology.State) *levelSurvey {
-	levels := &levelSurvey{level: max(protocol.Lowest, m.Level)}
+func newClusterLevels(m *shardmap.Map, s *topology.State) *clusterLevels {
+	levels := &clusterLevels{level: max(protocol.Lowest, m.Level)}
 	for _, n := range m.Nodes {
 		if n.State == shardmap.NodeRemoved {
 			continue
 		}
-		node := &surveyedNode{id: n.ID, name: n.Name}
+		node := &memberLevels{id: n.ID, name: n.Name}
 		if s != nil {
 			registered := s.Nodes[slices.IndexFunc(s.Nodes, func(r topology.Node) bool { return r.ID == n.ID })]
 			node.version = releaseOf(registered.Version)
@@ -263,8 +263,8 @@ func releaseOf(registered string) string {
 	return protocol.Release(protocol.Lowest)
 }
 
-// survey asks all members which levels they support, and sets targetLevel to the highest level that any of them supports.
-func survey(ctx context.Context, levels *levelSurvey, steps UpgradeSteps) *levelSurvey {
+// askMembers asks all members which levels they support, and sets targetLevel to the highest level that any of them supports.
+func askMembers(ctx context.Context, levels *clusterLevels, steps UpgradeSteps) *clusterLevels {
 	levels.ask(ctx, steps, 0 /* level */)
 	levels.targetLevel = levels.level
 	for _, n := range levels.nodes {
@@ -275,7 +275,7 @@ func survey(ctx context.Context, levels *levelSurvey, steps UpgradeSteps) *level
 
 // ask asks all members for their levels, and has them prepare for the given level unless it is 0. A member whose call
 // fails keeps its previous response.
-func (s *levelSurvey) ask(ctx context.Context, steps UpgradeSteps, level uint32) {
+func (s *clusterLevels) ask(ctx context.Context, steps UpgradeSteps, level uint32) {
 	for i, a := range steps.AskLevels(ctx, s.ids(), level) {
 		s.nodes[i].err = a.Err
 		if a.Err == nil {
@@ -355,7 +355,7 @@ func askAnyAddress(ctx context.Context, conns []grpc.ClientConnInterface, reques
 }
 
 // problem returns why a node blocks the upgrade, or "" if it does not.
-func (s *levelSurvey) problem(n *surveyedNode) string {
+func (s *clusterLevels) problem(n *memberLevels) string {
 	switch {
 	case s.targetLevel <= s.level:
 		return ""
@@ -381,18 +381,18 @@ func releaseFor(level uint32) string {
 }
 
 // reviewAccess checks whom the upgrade would lock out. It needs the responses of all nodes.
-func (s *levelSurvey) reviewAccess(state *topology.State, o UpgradeOrder) {
+func (s *clusterLevels) reviewAccess(state *topology.State, o UpgradeOrder) {
 	if s.level < protocol.Level9 && s.targetLevel >= protocol.Level9 && !s.blocked() {
 		s.access = reviewAccess(state, s.nodes, o)
 	}
 }
 
 // blocked reports whether any node, user or client blocks the upgrade.
-func (s *levelSurvey) blocked() bool {
-	return len(s.access.obstacles) > 0 || slices.ContainsFunc(s.nodes, func(n *surveyedNode) bool { return s.problem(n) != "" })
+func (s *clusterLevels) blocked() bool {
+	return len(s.access.obstacles) > 0 || slices.ContainsFunc(s.nodes, func(n *memberLevels) bool { return s.problem(n) != "" })
 }
 
-func (s *levelSurvey) ids() []raft.NodeID {
+func (s *clusterLevels) ids() []raft.NodeID {
 	ids := make([]raft.NodeID, len(s.nodes))
 	for i, n := range s.nodes {
 		ids[i] = n.id
@@ -400,7 +400,7 @@ func (s *levelSurvey) ids() []raft.NodeID {
 	return ids
 }
 
-func (s *levelSurvey) status() *flotillav1.UpgradeStatus {
+func (s *clusterLevels) status() *flotillav1.UpgradeStatus {
 	w := &flotillav1.UpgradeStatus{Level: s.level, Next: s.targetLevel, WaitingFor: slices.Clone(s.access.obstacles)}
 	for _, n := range s.nodes {
 		node := &flotillav1.NodeLevel{NodeId: uint64(n.id), Name: n.name, Version: n.version, Problem: s.problem(n)}

@@ -450,7 +450,7 @@ func (connWithoutServices) Invoke(context.Context, string, any, any, ...grpc.Cal
 
 func TestANodeWithoutTheUpgradesServiceIsOldAndNotSilent(t *testing.T) {
 	response, err := askAnyAddress(t.Context(), []grpc.ClientConnInterface{connWithoutServices{}}, new(flotillav1.PrepareLevelRequest))
-	mayRaise, waitingFor := mayRaiseFiles([]*surveyedNode{{name: "first", response: response}}, true /* isForced */)
+	mayRaise, waitingFor := mayRaiseFiles([]*memberLevels{{name: "first", response: response}}, true /* isForced */)
 	if err != nil || mayRaise || !strings.Contains(waitingFor, "(first)") {
 		t.Errorf("got %v, %v and %q; want a wait that names the node", err, mayRaise, waitingFor)
 	}

@@ -208,7 +208,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "decision-recorded-without-its-observations",
 			breaks:  "a recorded decision gives the same result when it is repeated",
-			changes: in("shardctrler/internal/topology/decision.go", "packScene(s, o.withoutUnusedLoads(planned))", "packScene(s, Observed{})"),
+			changes: in("shardctrler/internal/topology/decision.go", "packInputs(s, o.withoutUnusedLoads(planned))", "packInputs(s, Observed{})"),
 			killers: byRapid(planner, "TestPlansEndEven"),
 		},
 		{

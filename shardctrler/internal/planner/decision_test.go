@@ -156,9 +156,9 @@ func TestReplayNoticesADifference(t *testing.T) {
 	if difference, _ := Replay(&d); difference == "" {
 		t.Error("Replay did not notice a missing operation")
 	}
-	d.Scene = nil
+	d.Inputs = nil
 	if _, err := Replay(&d); err == nil {
-		t.Error("Replay succeeded without a scene")
+		t.Error("Replay succeeded without inputs")
 	}
 	r.MustApply(t, topology.OrderMove{Shard: 7, To: r.State.Shards[8].Group})
 	order := r.State.Decisions[1]

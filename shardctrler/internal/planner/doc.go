@@ -7,7 +7,7 @@
 //
 //	Plan        operations, each with its reason
 //	Queue       the copies that run or wait
-//	Foresee     what a change would cause
+//	Predict     what a change would cause
 //	Explain...  why something is where it is
 //	Replay      whether a stored decision would be made again
 //	UnmetGoals  what is left to do, judged without the planner's rules
@@ -51,14 +51,14 @@
 //
 //   - a step in a file plan_*.go, a call in plan.go, and a line in the list above. A step that copies data goes through the
 //     queue;
-//   - its inputs in topology.Observed and in the encoding of scenes (topology/scene.go), behind a feature level. Otherwise
+//   - its inputs in topology.Observed and in their encoding (topology/inputs.go), behind a feature level. Otherwise
 //     a replay lacks them. Below that level, the planner must ignore them;
 //   - if it waits for time to pass: an obstacle in outlook.go, so that operators see what the cluster waits for;
 //   - if it decides where something is: a fact in explain.go;
 //   - a test on a fleet (fleet_test.go). TestPlansInAnyHistory checks that planning still converges; see world_test.go.
 //
 // A new operation needs what package topology lists, and its cases in explain_decision.go and explain_check.go. If it
-// stays pending, foresee.go and world_copies_test.go must carry it out, and so must reconciler_send.go and execute.go in
+// stays pending, forecast.go and world_copies_test.go must carry it out, and so must reconciler_send.go and execute.go in
 // package shardctrler.
 //
 // A new order needs its command line and its explanation in explain_decision.go. If it copies data, disks.go checks the room.

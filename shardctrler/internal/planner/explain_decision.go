@@ -44,7 +44,7 @@ func ExplainDecision(s *topology.State, id topology.DecisionID) (*Explanation, e
 	} else {
 		x.addFact("the planner decided it at %s; number of operations: %d", topology.TimeText(d.Time), len(d.Planned))
 	}
-	inputs, err := topology.DecodeScene(d.Scene)
+	inputs, err := topology.DecodeInputs(d.Inputs)
 	if err == nil {
 		x.addInputs(inputs)
 	}
@@ -144,7 +144,7 @@ func orderText(order []byte) string {
 }
 
 // addInputs describes the inputs of the decision.
-func (x *Explanation) addInputs(inputs topology.Scene) {
+func (x *Explanation) addInputs(inputs topology.DecisionInputs) {
 	var nodes []string
 	for _, n := range inputs.State.Nodes {
 		if n.State == shardmap.NodeRemoved {
@@ -250,7 +250,7 @@ func (x *Explanation) addOrderedMoves(s *topology.State, id topology.DecisionID)
 }
 
 // addEffect adds what an order should achieve, and how much of that is done.
-func (x *Explanation) addEffect(s *topology.State, inputs topology.Scene, d *topology.Decision) {
+func (x *Explanation) addEffect(s *topology.State, inputs topology.DecisionInputs, d *topology.Decision) {
 	order, err := topology.DecodeCommand(d.Order)
 	if err != nil {
 		return
@@ -342,7 +342,7 @@ func configsUntil(s *topology.State, latest []topology.Config) []topology.Config
 
 // addParts explains up to explainedParts of the shards and groups that the decision concerns, as they were when it was
 // made.
-func (x *Explanation) addParts(inputs topology.Scene, d *topology.Decision) {
+func (x *Explanation) addParts(inputs topology.DecisionInputs, d *topology.Decision) {
 	add := func(part *Explanation, err error) {
 		hasSameSubject := func(p *Explanation) bool { return p.Subject == part.Subject }
 		if err == nil && len(x.Parts) < explainedParts && !slices.ContainsFunc(x.Parts, hasSameSubject) {

@@ -97,7 +97,7 @@ func (h history) play() (w *wideWorld, v *violation) {
 	if err := topology.CheckState(w.state); err != nil {
 		w.fail("the state is not valid: %v", err)
 	}
-	if w.storesScenes {
+	if w.storesInputs {
 		const decisionsChecked = 30
 		if _, err := CheckExplained(w.state, w.observe(), max(w.state.LastDecision, decisionsChecked)-decisionsChecked); err != nil {
 			w.fail("an explanation is wrong: %v", err)

@@ -22,7 +22,7 @@ func TestLongAConfigGroupThatWentBack(t *testing.T)      { TestAConfigGroupThatW
 func TestLongGroupsArePlacedWell(t *testing.T)           { TestGroupsArePlacedWell(t) }
 func TestLongPlansEndEven(t *testing.T)                  { TestPlansEndEven(t) }
 func TestLongTakingBack(t *testing.T)                    { TestTakingBackCostsLittleMoreThanUndoing(t) }
-func TestLongForesee(t *testing.T)                       { TestForesee(t) }
+func TestLongPredict(t *testing.T)                       { TestPredict(t) }
 func TestLongAddingANodeCopiesNothingTwice(t *testing.T) { TestAddingANodeCopiesNothingTwice(t) }
 
 func TestLongAYearOf200Nodes(t *testing.T) {

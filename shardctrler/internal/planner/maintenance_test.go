@@ -104,7 +104,7 @@ func TestMaintenanceEndsWhileTheNodeIsDown(t *testing.T) {
 	if copies := f.settleAndCountCopies(); copies > 0 || f.state.NextExpiry() != end || f.state.Absences()[0].ReplacedAt != end {
 		t.Fatalf("got %.2f copies, the expiry %d and %+v; want nothing before %d", copies, f.state.NextExpiry(), f.state.Absences(), end)
 	}
-	if forecast, err := Foresee(t.Context().Err, f.state, f.observe(), WhatIf{Lose: []raft.NodeID{1}}); err != nil || forecast.Copied == 0 {
+	if forecast, err := Predict(t.Context().Err, f.state, f.observe(), WhatIf{Lose: []raft.NodeID{1}}); err != nil || forecast.Copied == 0 {
 		t.Errorf("the forecast of its loss copies nothing: %v", err)
 	}
 	before := f.state

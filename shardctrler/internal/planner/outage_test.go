@@ -65,7 +65,7 @@ func TestOperatorsAreToldWhenALateRepairBegins(t *testing.T) {
 	i := slices.IndexFunc(f.state.DataGroups(), func(g topology.Group) bool { return g.HasMember(3) })
 	node, _ := ExplainNode(f.state, f.observe(), 3)
 	group, _ := ExplainGroup(f.state, f.observe(), f.state.DataGroups()[i].ID)
-	forecast, _ := Foresee(func() error { return nil }, f.state, f.observe(), WhatIf{})
+	forecast, _ := Predict(func() error { return nil }, f.state, f.observe(), WhatIf{})
 	for name, told := range map[string]any{"node": node, "group": group, "forecast": forecast.Waits, "outlook": LookAhead(f.state, f.observe()).Obstacles} {
 		if want := "begins at " + topology.TimeText(absence.ReplacedAt/1000*1000); !strings.Contains(fmt.Sprint(told), want) {
 			t.Errorf("the %s lacks %q: %v", name, want, told)
@@ -84,7 +84,7 @@ func TestForecastOfALargeOutage(t *testing.T) {
 		{[]raft.NodeID{3, 4}, "more than a third of the nodes would be down, so repairs would begin only after 1h0m0s", true},
 		{[]raft.NodeID{1, 3, 4}, "the config group would have no majority", false},
 	} {
-		forecast, err := Foresee(func() error { return nil }, f.state, f.observe(), WhatIf{Lose: test.lose})
+		forecast, err := Predict(func() error { return nil }, f.state, f.observe(), WhatIf{Lose: test.lose})
 		waits := strings.Join(forecast.Waits, "; ")
 		if err != nil || (len(forecast.Replicas) > 0) != test.isRepaired || !strings.HasPrefix(waits, test.firstWait) || (waits == "") != (test.firstWait == "") {
 			t.Errorf("losing %v changes %v, with the waits %q and the error %v", test.lose, forecast.Replicas, waits, err)

@@ -83,7 +83,7 @@ func (b Setbacks) LookAhead(s *topology.State, o topology.Observed) Outlook {
 	if !s.Initialised() || len(s.Configs) == 0 {
 		return Outlook{Obstacles: []Obstacle{{ObstacleBlocked, "no-groups", "the cluster has no groups yet: they are created when enough nodes are up"}}}
 	}
-	l := lookout{view: &newPlanner(s, o).clusterView}
+	l := outlookBuilder{view: &newPlanner(s, o).clusterView}
 	l.Copies = Queue(s, o)
 	for i, c := range l.Copies {
 		l.Copies[i].Wait = b.waitOf(c)
@@ -101,18 +101,18 @@ func (b Setbacks) LookAhead(s *topology.State, o topology.Observed) Outlook {
 	return l.Outlook
 }
 
-// lookout collects the obstacles of a cluster.
-type lookout struct {
+// outlookBuilder collects the obstacles of a cluster.
+type outlookBuilder struct {
 	view *clusterView
 	Outlook
 }
 
-func (l *lookout) add(kind ObstacleKind, cause, format string, args ...any) {
+func (l *outlookBuilder) add(kind ObstacleKind, cause, format string, args ...any) {
 	l.Obstacles = append(l.Obstacles, Obstacle{kind, cause, l.view.state.Names().Sprintf(format, args...)})
 }
 
 // checkNodes finds the nodes that the planner knows too little about, and those whose replicas it may yet replace.
-func (l *lookout) checkNodes() {
+func (l *outlookBuilder) checkNodes() {
 	var unheard, down []raft.NodeID
 	for _, n := range l.view.state.Nodes {
 		switch isAlive := l.view.observedNode(n.ID).Alive; {
@@ -139,7 +139,7 @@ func (l *lookout) checkNodes() {
 }
 
 // checkGroups finds the groups that the planner knows too little about.
-func (l *lookout) checkGroups() {
+func (l *outlookBuilder) checkGroups() {
 	var leaderless, changing, unmeasured, damaged []raft.GroupID
 	anyMeasured := slices.ContainsFunc(l.view.observed.Groups, func(g topology.ObservedGroup) bool { return g.Measured > 0 })
 	for _, g := range l.view.state.Groups {
@@ -172,7 +172,7 @@ func (l *lookout) checkGroups() {
 }
 
 // checkCopies adds an obstacle for the copies that are on their way, and one for each other reason why copies wait.
-func (l *lookout) checkCopies() {
+func (l *outlookBuilder) checkCopies() {
 	var firstForReason []Copy
 	counts := make(map[Wait]int)
 	running, inLine := 0, 0
@@ -205,7 +205,7 @@ func (l *lookout) checkCopies() {
 }
 
 // addWaiting adds the obstacle of n copies that wait for the same kind of thing as the given one.
-func (l *lookout) addWaiting(kind ObstacleKind, first Copy, n int) {
+func (l *outlookBuilder) addWaiting(kind ObstacleKind, first Copy, n int) {
 	cause := fmt.Sprint("wait-", int(first.Wait))
 	if n == 1 {
 		l.add(kind, cause, "a copy waits for %s", WaitOf(first))
@@ -214,7 +214,7 @@ func (l *lookout) addWaiting(kind ObstacleKind, first Copy, n int) {
 	}
 }
 
-func (l *lookout) checkOperations() {
+func (l *outlookBuilder) checkOperations() {
 	if pending := l.view.state.Operations; len(pending) > 0 {
 		l.add(ObstacleBusy, "operations", "the planner waits for the operation %s", OperationText(pending[0]))
 	}
@@ -222,7 +222,7 @@ func (l *lookout) checkOperations() {
 
 // checkLaterPlans makes the next plan, and then the plans that would follow as the planner's waits end one by one. The
 // first of them that is not empty tells which wait holds up work.
-func (l *lookout) checkLaterPlans() {
+func (l *outlookBuilder) checkLaterPlans() {
 	f := newFuture(l.view.state, l.view.observed)
 	steps := []func() (Obstacle, bool){f.now, f.settleReplicas, f.endJoinWait, f.endLoadWait, f.endRest, f.endPayback, f.endZoneWait, f.endProbations,
 		f.freeDisks, f.endMaintenances, f.endPause, f.endCancellation, f.endSparing}
@@ -241,7 +241,7 @@ func (l *lookout) checkLaterPlans() {
 
 // checkBusyNodes finds the shards that would move for their size if the busy nodes had room. The planner must have no other
 // reason to wait.
-func (l *lookout) checkBusyNodes(p *planner) {
+func (l *outlookBuilder) checkBusyNodes(p *planner) {
 	if !l.IsBalanced() {
 		return
 	}
@@ -263,7 +263,7 @@ func (l *lookout) checkBusyNodes(p *planner) {
 }
 
 // checkReplicaCounts finds the groups that lack a replica, although the planner has no plan and no copy for them.
-func (l *lookout) checkReplicaCounts() {
+func (l *outlookBuilder) checkReplicaCounts() {
 	var lacking []raft.GroupID
 	for _, g := range l.view.state.Groups {
 		if l.view.missingReplicas(g) > 0 {

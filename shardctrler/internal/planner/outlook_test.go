@@ -191,7 +191,7 @@ func TestOutlookWaitsForADownNodeThatHasOnlyAConfigReplica(t *testing.T) {
 func TestAForecastLooksPastAPause(t *testing.T) {
 	f := newBalancedFleet(t)
 	f.mustOrder(topology.PauseMoves{})
-	forecast, err := Foresee(t.Context().Err, f.state, f.observe(), WhatIf{Command: topology.DrainNode{Node: 2}})
+	forecast, err := Predict(t.Context().Err, f.state, f.observe(), WhatIf{Command: topology.DrainNode{Node: 2}})
 	if err != nil || len(forecast.Replicas) < 2 || !f.state.Holds.Pause.IsOn() {
 		t.Errorf("the forecast has the replicas %+v and the error %v, want the copies of the drain, and the pause untouched", forecast.Replicas, err)
 	}

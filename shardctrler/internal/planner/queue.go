@@ -14,7 +14,7 @@ import (
 //
 // The queue omits two kinds of copies. The replicas of the config group never wait, because they are small and
 // everything depends on them. A replica that moves only for balancing enters the queue when it starts, because the
-// planner chooses it only then; [Foresee] predicts those.
+// planner chooses it only then; [Predict] predicts those.
 func Queue(s *topology.State, o topology.Observed) []Copy {
 	if !s.Initialised() {
 		return nil

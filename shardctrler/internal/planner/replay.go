@@ -11,7 +11,7 @@ import (
 // Replay makes the decision again from the stored inputs. It describes how the result differs from the stored decision,
 // or returns "" if they are the same. It does not compare reasons, because another release may word them differently.
 func Replay(d *topology.Decision) (difference string, err error) {
-	inputs, err := topology.DecodeScene(d.Scene)
+	inputs, err := topology.DecodeInputs(d.Inputs)
 	if err != nil {
 		return "", err
 	}
@@ -36,7 +36,7 @@ func Replay(d *topology.Decision) (difference string, err error) {
 	return "", nil
 }
 
-func replayOrder(d *topology.Decision, inputs topology.Scene) (difference string, err error) {
+func replayOrder(d *topology.Decision, inputs topology.DecisionInputs) (difference string, err error) {
 	c, err := topology.DecodeCommand(d.Order)
 	if err != nil {
 		return "", err

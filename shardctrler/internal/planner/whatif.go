@@ -23,9 +23,9 @@ type WhatIf struct {
 	Add []string
 }
 
-// Foresight is a forecast of what the planner would do after a change, if nothing else happened and every operation
+// Forecast is a forecast of what the planner would do after a change, if nothing else happened and every operation
 // succeeded.
-type Foresight struct {
+type Forecast struct {
 	// Shards is sorted by shard.
 	Shards []ShardChange
 	// Replicas and Leaders are sorted by group.
@@ -78,12 +78,12 @@ type LeaderChange struct {
 	From, To raft.NodeID
 }
 
-// foreseeRounds limits the number of plans in one dry run.
-const foreseeRounds = 2_000
+// forecastRounds limits the number of plans in one dry run.
+const forecastRounds = 2_000
 
-// Foresee simulates a change. In a large cluster that can take seconds, so it calls
+// Predict simulates a change. In a large cluster that can take seconds, so it calls
 // checkCanceled between two plans, and returns that function's error if there is one.
-func Foresee(checkCanceled func() error, s *topology.State, o topology.Observed, w WhatIf) (Foresight, error) {
+func Predict(checkCanceled func() error, s *topology.State, o topology.Observed, w WhatIf) (Forecast, error) {
 	f := newDryRun(s, o)
 	// A pause only delays copies, so the forecast shows what follows it.
 	resumed := *s
@@ -94,7 +94,7 @@ func Foresee(checkCanceled func() error, s *topology.State, o topology.Observed,
 		reg := topology.Registration{RandomID: "what-if-" + name, Name: name, Zone: zone, Addr: name + ":0"}
 		register := topology.Register{Registration: reg, Highest: s.FeatureLevel()}
 		if err := f.apply(register); err != nil {
-			return Foresight{}, err
+			return Forecast{}, err
 		}
 		id := f.state.LastNode
 		f.observed.Nodes = append(f.observed.Nodes, topology.ObservedNode{ID: id, Alive: true, Ready: true})
@@ -103,22 +103,22 @@ func Foresee(checkCanceled func() error, s *topology.State, o topology.Observed,
 	for _, id := range w.Lose {
 		i := slices.IndexFunc(f.observed.Nodes, func(n topology.ObservedNode) bool { return n.ID == id })
 		if n, ok := s.Node(id); !ok || n.State == shardmap.NodeRemoved || i < 0 {
-			return Foresight{}, topology.Invalidf("there is no node %d", phrase.Node(id))
+			return Forecast{}, topology.Invalidf("there is no node %d", phrase.Node(id))
 		}
 		f.observed.Nodes[i] = topology.ObservedNode{ID: id, Silent: topology.ReplaceAfter(s.Policy) + topology.DownAfter}
 		if s.Maintenances.Has(id) {
 			// Maintenance only delays the replacement of a node that never returns.
 			if err := f.apply(topology.MaintainNode{Node: id, End: true}); err != nil {
-				return Foresight{}, err
+				return Forecast{}, err
 			}
 		}
 	}
 	if w.Command != nil {
 		if err := CheckRoom(f.state, f.observe(), w.Command); err != nil {
-			return Foresight{}, err
+			return Forecast{}, err
 		}
 		if err := f.apply(w.Command); err != nil {
-			return Foresight{}, err
+			return Forecast{}, err
 		}
 	}
 	if w.Groups != 0 {
@@ -127,13 +127,13 @@ func Foresee(checkCanceled func() error, s *topology.State, o topology.Observed,
 			err = f.apply(addGroups)
 		}
 		if err != nil {
-			return Foresight{}, err
+			return Forecast{}, err
 		}
 	}
-	var forecast Foresight
+	var forecast Forecast
 	for round := 0; ; round++ {
 		if err := checkCanceled(); err != nil {
-			return Foresight{}, err
+			return Forecast{}, err
 		}
 		observed := f.observe()
 		if f.leader(raft.ConfigGroup) == 0 {
@@ -153,17 +153,17 @@ func Foresee(checkCanceled func() error, s *topology.State, o topology.Observed,
 			forecast.Waits = append(forecast.Waits, notes.AllWarnings()...)
 			break
 		}
-		if round >= foreseeRounds {
+		if round >= forecastRounds {
 			forecast.IsCutShort = true
-			forecast.Waits = append(forecast.Waits, fmt.Sprintf("planning stopped after %d rounds: later steps are not shown", foreseeRounds))
+			forecast.Waits = append(forecast.Waits, fmt.Sprintf("planning stopped after %d rounds: later steps are not shown", forecastRounds))
 			break
 		}
 		forecast.Steps = append(forecast.Steps, planned...)
 		if err := f.apply(topology.Commit{Operations: planned}); err != nil {
-			return Foresight{}, err
+			return Forecast{}, err
 		}
 		if err := f.carryOut(); err != nil {
-			return Foresight{}, err
+			return Forecast{}, err
 		}
 	}
 	f.recordChanges(s, o, &forecast)
@@ -172,7 +172,7 @@ func Foresee(checkCanceled func() error, s *topology.State, o topology.Observed,
 }
 
 // recordChanges records how the state differs from the given earlier state.
-func (f *dryRun) recordChanges(before *topology.State, o topology.Observed, forecast *Foresight) {
+func (f *dryRun) recordChanges(before *topology.State, o topology.Observed, forecast *Forecast) {
 	after := f.state
 	for i, assignment := range before.Shards {
 		if to := after.Shards[i]; to.Group != assignment.Group {
@@ -225,7 +225,7 @@ func nodesOf(members []shardmap.Member) []raft.NodeID {
 }
 
 // recordBytes records how much was copied, and what the groups and nodes store.
-func (f *dryRun) recordBytes(forecast *Foresight) {
+func (f *dryRun) recordBytes(forecast *Forecast) {
 	forecast.Copied = uint64(f.copiedBytes)
 	groups := f.groupBytes()
 	for i := range forecast.Replicas {

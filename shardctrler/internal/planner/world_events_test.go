@@ -44,7 +44,7 @@ func drawWorld(fail func(string, ...any), seed uint64) *wideWorld {
 		// More shards move than the planner records at once.
 		shards = 2 * topology.MovesMax
 	}
-	spec := worldSpec{copiesMax: oneOf[uint64](rng, 0, 0, 0, 4), isIdle: rng.IntN(2) == 0, storesScenes: rng.IntN(8) == 0, init: topology.Init{
+	spec := worldSpec{copiesMax: oneOf[uint64](rng, 0, 0, 0, 4), isIdle: rng.IntN(2) == 0, storesInputs: rng.IntN(8) == 0, init: topology.Init{
 		Level: oneOf[uint32](rng, protocol.Serving, protocol.Level9), Shards: shards, Hash: oneOf(rng, shardmap.XXHash, shardmap.Slots),
 		Replicas: uint64(replicas), Groups: 1 + rng.Uint64N(min(shards, oneOf[uint64](rng, 4, 8, 8, 24))), AutoGroups: rng.IntN(2) == 0,
 	}}

@@ -58,8 +58,8 @@ type worldSpec struct {
 	copiesMax uint64
 	// isIdle is true if no client writes, so that a replica that is down does not fall behind.
 	isIdle bool
-	// storesScenes is true if decisions are stored with their inputs, which takes longer than planning.
-	storesScenes bool
+	// storesInputs is true if decisions are stored with their inputs, which takes longer than planning.
+	storesInputs bool
 }
 
 type applicant struct {
@@ -274,7 +274,7 @@ func (w *wideWorld) propose() bool {
 		}
 	}
 	commit := topology.Commit{Operations: planned, Applied: w.state.Applied}
-	if w.storesScenes {
+	if w.storesInputs {
 		commit = topology.CommitPlan(w.state, o, planned)
 	}
 	w.memory.proposed, w.memory.plannedFor = &commit, w.state

@@ -267,7 +267,7 @@ func (d *draft) applyCommit(c Commit) Committed {
 	if c.Applied != 0 {
 		d.decision = d.LastDecision + 1
 	}
-	decision := Decision{ID: d.decision, Time: d.Time, Planned: withClippedReasons(c.Operations), Made: make([]OperationID, len(c.Operations)), Scene: c.Scene}
+	decision := Decision{ID: d.decision, Time: d.Time, Planned: withClippedReasons(c.Operations), Made: make([]OperationID, len(c.Operations)), Inputs: c.Inputs}
 	accepted := false
 	for i, o := range c.Operations {
 		lastOperation := d.LastOperation

@@ -177,7 +177,7 @@ func (c *codec) command(tag byte, v Command) Command {
 	case tagCommit:
 		return codeFields(v, func(v *Commit) {
 			codeList(c, &v.Operations, c.operation)
-			c.fields(&v.Applied, &v.Scene)
+			c.fields(&v.Applied, &v.Inputs)
 		})
 	case tagFinish:
 		return codeFields(v, func(v *Finish) {

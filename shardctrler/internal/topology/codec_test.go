@@ -28,7 +28,7 @@ func everyCommand() []topology.Command {
 		topology.RecoverGroup{Group: 300, Node: 1 << 40, Replica: 7},
 		topology.Register{ClusterID: "c", Node: 7, Registration: r},
 		topology.Commit{},
-		topology.Commit{Applied: 1 << 40, Scene: []byte("scene")},
+		topology.Commit{Applied: 1 << 40, Inputs: []byte("scene")},
 		topology.Commit{Operations: []topology.Operation{
 			{ID: 1, At: -5, Reason: "why", Body: topology.CreateGroups{Groups: []topology.NewGroup{{Nodes: []raft.NodeID{1, 2}, Preferred: 2}}, Owners: []uint64{0, 1, 300}}},
 			{ID: 2, Reason: "", Body: topology.SetNodeState{Node: 3, State: shardmap.NodeDown}},

@@ -142,8 +142,8 @@ type Commit struct {
 	Operations []Operation
 	// Applied is the index of the state that the plan was made from. If it is 0, no decision is stored.
 	Applied raft.Index
-	// Scene holds the planner's inputs, encoded by packScene, so that the decision can be replayed.
-	Scene []byte
+	// Inputs is what the planner knew, encoded by packInputs, so that the decision can be replayed.
+	Inputs []byte
 }
 
 // Committed is the result of Commit. Its field Refused has one element for each operation: the reason why it was

@@ -24,8 +24,8 @@ type Decision struct {
 	Order  []byte
 	Digest uint64
 
-	// Scene holds the inputs, encoded by packScene. It is empty if they were too large.
-	Scene []byte
+	// Inputs is what the decision was made from, encoded by packInputs. It is empty if that was too large.
+	Inputs []byte
 }
 
 // Limits of the stored decisions.
@@ -33,14 +33,14 @@ const (
 	decisionsMax = 1_024
 	// decisionBytesMax limits the total size. Beyond it, the oldest decisions are deleted.
 	decisionBytesMax = 8 << 20
-	// sceneMax limits the stored bytes of a decision's inputs. sceneUnpackedMax limits them after decompression.
-	sceneMax         = 1 << 20
-	sceneUnpackedMax = 64 << 20
+	// inputsBytesMax limits the stored bytes of a decision's inputs. unpackedInputsMax limits them after decompression.
+	inputsBytesMax    = 1 << 20
+	unpackedInputsMax = 64 << 20
 )
 
 // size is roughly the memory that the decision takes.
 func (d *Decision) size() int {
-	size := len(d.Scene) + len(d.Order) + 64
+	size := len(d.Inputs) + len(d.Order) + 64
 	for _, o := range d.Planned {
 		size += len(o.Reason) + 64
 		switch b := o.Body.(type) {
@@ -59,7 +59,7 @@ func (d *Decision) size() int {
 
 // CommitPlan returns the command that commits a plan, with the inputs of the plan.
 func CommitPlan(s *State, o Observed, planned []Operation) Commit {
-	return Commit{Operations: planned, Applied: s.Applied, Scene: packScene(s, o.withoutUnusedLoads(planned))}
+	return Commit{Operations: planned, Applied: s.Applied, Inputs: packInputs(s, o.withoutUnusedLoads(planned))}
 }
 
 // Digest hashes a state without its times, log indexes, event numbers and ended moves.
@@ -68,16 +68,16 @@ func (s *State) Digest() uint64 {
 	stripped.Applied, stripped.Revision, stripped.Time, stripped.LastEvent, stripped.LastDecision = 0, 0, 0, 0, 0
 	stripped.Moves = Without(s.Moves, func(m Move) bool { return !m.Active() })
 	h := fnv.New64a()
-	h.Write(encodeScene(&stripped, Observed{}))
+	h.Write(encodeInputs(&stripped, Observed{}))
 	return h.Sum64()
 }
 
 // applyOrder applies an order of an operator, and stores it as a decision if it had an effect.
 func (d *draft) applyOrder(c Command, applyCommand func() any) any {
-	var sceneBefore []byte
+	var inputsBefore []byte
 	// If earlier commands of the same entry have changed the state, the order starts from the draft, not from d.base.
 	if d.hasChanged() {
-		sceneBefore = encodeScene(&d.State, Observed{})
+		inputsBefore = encodeInputs(&d.State, Observed{})
 	}
 	lastEvent := d.LastEvent
 	d.decision = d.LastDecision + 1
@@ -91,11 +91,11 @@ func (d *draft) applyOrder(c Command, applyCommand func() any) any {
 	d.beginOldestMoves()
 	editHolds(d).tidy()
 	decision.Digest = d.Digest()
-	if sceneBefore == nil {
-		sceneBefore = encodeScene(d.base, Observed{})
+	if inputsBefore == nil {
+		inputsBefore = encodeInputs(d.base, Observed{})
 	}
-	if len(sceneBefore) <= sceneMax {
-		decision.Scene = sceneBefore
+	if len(inputsBefore) <= inputsBytesMax {
+		decision.Inputs = inputsBefore
 	}
 	d.addDecision(decision)
 	return answer

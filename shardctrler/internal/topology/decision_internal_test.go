@@ -12,10 +12,10 @@ func TestDecisionsAreBounded(t *testing.T) {
 		t.Errorf("%d decisions are stored from ID %d on, want decisionsMax from ID 11 on", n, d.Decisions[0].ID)
 	}
 	for i := range 20 {
-		d.addDecision(Decision{ID: DecisionID(decisionsMax + 11 + i), Scene: make([]byte, sceneMax)})
+		d.addDecision(Decision{ID: DecisionID(decisionsMax + 11 + i), Inputs: make([]byte, inputsBytesMax)})
 	}
-	if n := len(d.Decisions); n > decisionBytesMax/sceneMax {
-		t.Errorf("%d decisions of %d bytes each are stored, which exceeds decisionBytesMax", n, sceneMax)
+	if n := len(d.Decisions); n > decisionBytesMax/inputsBytesMax {
+		t.Errorf("%d decisions of %d bytes each are stored, which exceeds decisionBytesMax", n, inputsBytesMax)
 	}
 	if !d.touched[recordKey{recordDecision, 11}] {
 		t.Error("the record of a dropped decision is not deleted")

@@ -32,7 +32,7 @@
 //   - To drain a node is to move all its replicas to other nodes.
 //   - A feature level says what nodes may write. It rises when an operator finishes an upgrade.
 //   - The load of a shard measures its requests. Its weight measures its size, and is 1 for a shard of the usual size.
-//   - A decision is a plan or an order. Its scene is the inputs that it was made from.
+//   - A decision is a plan or an order. It is stored with the inputs that it was made from.
 //   - A draft is a State while a log entry is changing it.
 //   - The Birth of a new group gives it its first shards. The group is then born.
 //   - The epoch of a group numbers its memberships. The generation of a shard grows whenever another group serves it.
@@ -104,7 +104,7 @@
 // A new operation needs a type in operation.go, a tag in codec_command.go, its cases in apply.go, a line under Encoding
 // and a draw. If it stays pending, check recover.go. Package planner lists what else it needs.
 //
-// A new record needs a kind and its cases in records.go, a place in scene.go if decisions depend on it, a line under
+// A new record needs a kind and its cases in records.go, a place in inputs.go if decisions depend on it, a line under
 // Encoding, and its key in export_test.go. A new setting belongs in settings.go, and needs a draw too.
 //
 // # Encoding
@@ -117,7 +117,7 @@
 //
 //	1 Init          cluster t, shards u, replicas u, groups u, replace after u, registration
 //	2 Register      cluster t, node u, registration
-//	3 Commit        operation*, applied u, scene t
+//	3 Commit        operation*, applied u, inputs t
 //	4 Finish        operation u, done b, detail t
 //	5 Observe       group u, epoch u, member*
 //	6 Prefer        group u, node u
@@ -214,7 +214,7 @@
 //	               bytes i, turn i if its flag is set
 //	'e' event      id u, time i, kind t, subject t, reason t, operation u, decision u, then, as far as they
 //	               are used: user t, host t, clear
-//	'd' decision   id u, time i, (operation, made u)*, order t, digest u, scene t
+//	'd' decision   id u, time i, (operation, made u)*, order t, digest u, inputs t
 //	'l' 0          ids that may have been given and are forgotten: nodes, groups, moves (after u, through u)
 //	'f' 0          feature level u; from level 2 on
 //	'a' 0          revision of the users u, enforced b; from level 3 on. From level 8 on, then the fields of

@@ -42,8 +42,8 @@ type Event struct {
 	clear *clears.Clear
 }
 
-// Deed says what a person has done. It is zero for the cluster's own events.
-type Deed struct {
+// Audit says what a person has done. It is zero for the cluster's own events.
+type Audit struct {
 	IsOrder bool
 	// Clear is nil unless the event is a clear.
 	Clear *clears.Clear
@@ -51,8 +51,8 @@ type Deed struct {
 	Host string
 }
 
-// Deed returns the deed that an event records.
-func (e *Event) Deed() Deed { return Deed{IsOrder: e.isOrder(), Clear: e.clear, Host: e.host} }
+// Audit returns what a person has done to cause the event.
+func (e *Event) Audit() Audit { return Audit{IsOrder: e.isOrder(), Clear: e.clear, Host: e.host} }
 
 // isOrder reports whether an operator has caused the event. The listed kinds come from commands that may have no user.
 func (e *Event) isOrder() bool {

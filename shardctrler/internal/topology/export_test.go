@@ -44,9 +44,9 @@ type (
 )
 
 var (
-	EncodeScene  = encodeScene
+	EncodeInputs = encodeInputs
 	NewDraft     = newDraft
-	PackScene    = packScene
+	PackInputs   = packInputs
 	WithoutShard = withoutShard
 )
 

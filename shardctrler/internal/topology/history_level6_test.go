@@ -157,7 +157,7 @@ func (h *history) progressOfReplicas() Command {
 		members = append(members, shardmap.Member{Node: pin.Node, Learner: true})
 	}
 	change := Operation{Reason: "reason", Body: ChangeMembership{Group: g.ID, Epoch: g.Epoch, Members: members}}
-	return Commit{Operations: []Operation{change}, Applied: h.state.Applied - raft.Index(h.intN(20)), Scene: []byte("scene")}
+	return Commit{Operations: []Operation{change}, Applied: h.state.Applied - raft.Index(h.intN(20)), Inputs: []byte("scene")}
 }
 
 func commitOfBody(b Body) Commit { return Commit{Operations: []Operation{{Reason: "reason", Body: b}}} }

@@ -409,7 +409,7 @@ func (h *history) commit() Command {
 		c.Operations = append(c.Operations, Operation{Reason: strings.Repeat("reason ", h.intN(200)), Body: h.operation()})
 	}
 	if h.intN(3) > 0 {
-		c.Applied, c.Scene = h.state.Applied, []byte("scene")
+		c.Applied, c.Inputs = h.state.Applied, []byte("scene")
 	}
 	return c
 }

@@ -97,8 +97,8 @@ func TestNoOldNodeAtALevel(t *testing.T) {
 		r.Apply(topologytest.InitCommand(16 /* shards */, 3 /* replicas */, 2 /* groups */))
 		// isOldRelease records whether each node, by random ID, currently runs an old release.
 		isOldRelease := make(map[string]bool)
-		// surveyed holds the members at the leader's last survey. It is nil if one of them was old.
-		var surveyed []raft.NodeID
+		// asked holds the members at the leader's last survey. It is nil if one of them was old.
+		var asked []raft.NodeID
 		// unproposed holds the registrations that have been checked but not yet proposed.
 		var unproposed []topology.Register
 		for range rapid.IntRange(1, 40).Draw(t, "steps") {
@@ -111,7 +111,7 @@ func TestNoOldNodeAtALevel(t *testing.T) {
 					c.Highest = map[bool]uint32{true: 1, false: 2}[isOld]
 				}
 				if _, _, err := r.State.CheckRegister(c); err == nil {
-					if _, known := r.State.ByRandomID(c.RandomID); known && isOld && surveyed != nil {
+					if _, known := r.State.ByRandomID(c.RandomID); known && isOld && asked != nil {
 						// The survey has marked the node's files with the new level, so an old build cannot open them.
 						continue
 					}
@@ -125,17 +125,17 @@ func TestNoOldNodeAtALevel(t *testing.T) {
 				}
 			case 3:
 				// The leader asks all members for their levels, and has them mark their files with the new one.
-				surveyed = nil
+				asked = nil
 				for _, n := range r.State.Nodes {
 					if isOldRelease[n.RandomID] {
-						surveyed = nil
+						asked = nil
 						break
 					}
-					surveyed = append(surveyed, n.ID)
+					asked = append(asked, n.ID)
 				}
 			case 4:
-				if surveyed != nil {
-					r.Apply(topology.RaiseLevel{Level: 2, Nodes: surveyed})
+				if asked != nil {
+					r.Apply(topology.RaiseLevel{Level: 2, Nodes: asked})
 				}
 			}
 			for _, n := range r.State.Nodes {

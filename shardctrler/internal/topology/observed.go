@@ -110,7 +110,7 @@ type ObservedGroup struct {
 	Over     time.Duration
 	Loads    []ShardLoad
 	// Cooling is true if the group was hot less than two minutes ago. Only releases up to 0.7.0 set it and Over, below feature
-	// level 7. The planner ignores both, but stored scenes have them.
+	// level 7. The planner ignores both, but stored decisions have them.
 	Cooling bool
 	Size    GroupSize
 }

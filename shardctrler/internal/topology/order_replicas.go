@@ -19,7 +19,7 @@ type Placement struct {
 	// becomes a voter only if the group lacks one, or if a new order asks for it.
 	Abandoned raft.ReplicaID
 	// Changed is the index of the entry that last changed the record. A change of the group's members that was planned
-	// earlier is refused. The planner does not read it, and scenes leave it out.
+	// earlier is refused. The planner does not read it, and decisions do not store it.
 	Changed raft.Index
 }
 

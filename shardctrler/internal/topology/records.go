@@ -411,5 +411,5 @@ func (c *codec) decision(d *Decision) {
 		c.operation(&d.Planned[i])
 		c.fields(&d.Made[i])
 	}
-	c.fields(&d.Order, &d.Digest, &d.Scene)
+	c.fields(&d.Order, &d.Digest, &d.Inputs)
 }

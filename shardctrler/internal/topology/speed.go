@@ -153,7 +153,7 @@ func (c *codec) speed(r *SpeedRecord) {
 	codeList(c, &r.SlowDuring, func(l *LearnerID) { c.fields(&l.Group, &l.Replica) })
 }
 
-// speeds writes or reads what a scene has about the speed of nodes.
+// speeds writes or reads what a decision stores about the speed of nodes.
 func (c *codec) speeds(s *State, o *Observed) {
 	codeList(c, &s.Speeds, c.speed)
 	codeNumbers(c, &o.SeemSlow)

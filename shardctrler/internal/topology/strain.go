@@ -64,7 +64,7 @@ type GroupStrain struct {
 	Leader, FormerLeader raft.NodeID
 	ledFor               time.Duration
 	// Settling is what is left of LoadSettleTime since a move into the group or out of it last ran. hasMove is true if one
-	// runs now. Both are zero below feature level 8, where a scene does not store them.
+	// runs now. Both are zero below feature level 8, where a decision does not store them.
 	Settling time.Duration
 	hasMove  bool
 }
@@ -178,7 +178,7 @@ func storedShedAt(s *State) ClusterSize {
 		if d.Order != nil {
 			continue
 		}
-		inputs, err := DecodeScene(d.Scene)
+		inputs, err := DecodeInputs(d.Inputs)
 		if err != nil {
 			continue
 		}

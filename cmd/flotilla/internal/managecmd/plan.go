@@ -73,7 +73,7 @@ and with one of --drain, --add-groups and --remove-group.`,
 		if g.Output == "json" {
 			return cli.WriteJSON(c.OutOrStdout(), cli.ToForesightJSON(response.Foresight))
 		}
-		return printForesight(c.OutOrStdout(), response.Foresight)
+		return printForecast(c.OutOrStdout(), response.Foresight)
 	}
 	g.AddOutputFlag(plan)
 	return plan
@@ -136,8 +136,8 @@ func (f *planFlags) request(ctx context.Context, g *cli.Globals) (*flotillav1.Ch
 	return r, nil
 }
 
-// printForesight prints what would move.
-func printForesight(out io.Writer, f *flotillav1.Foresight) error {
+// printForecast prints what would move.
+func printForecast(out io.Writer, f *flotillav1.Foresight) error {
 	replicas := 0
 	for _, r := range f.Replicas {
 		for _, n := range r.After {

@@ -25,7 +25,7 @@ func changeCluster(c *cobra.Command, g *cli.Globals, r *flotillav1.ChangeCluster
 		response.Foresight.Steps = nil
 		forecast := cli.ToForesightJSON(response.Foresight)
 		g.Order.Forecast = &forecast
-		return printForesight(c.OutOrStdout(), response.Foresight)
+		return printForecast(c.OutOrStdout(), response.Foresight)
 	}
 	g.Order.Config, g.Order.Move = response.ConfigNum, response.MoveId
 	fmt.Fprintln(c.OutOrStdout(), describe(response))

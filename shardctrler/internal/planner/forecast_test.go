@@ -16,7 +16,7 @@ import (
 )
 
 // A dry run predicts what really happens.
-func TestForesee(t *testing.T) {
+func TestPredict(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newPlanWorld(t)
 		for i := range rapid.IntRange(3, 7).Draw(t, "nodes") {
@@ -41,9 +41,9 @@ func TestForesee(t *testing.T) {
 			whatIf.Command = topology.RemoveGroup{Group: raft.GroupID(rapid.IntRange(2, 7).Draw(t, "group"))}
 		}
 		before := w.State
-		forecast, err := Foresee(t.Context().Err, before, w.observe(), whatIf)
+		forecast, err := Predict(t.Context().Err, before, w.observe(), whatIf)
 		if w.State != before {
-			t.Fatal("Foresee changed the state")
+			t.Fatal("Predict changed the state")
 		}
 		if err != nil {
 			if answer := w.Apply(whatIf.Command); answer == nil {
@@ -75,7 +75,7 @@ func TestForesee(t *testing.T) {
 		}
 		for _, l := range forecast.Leaders {
 			if slices.Contains(forecast.Waits, fmt.Sprintf("group %d would have no majority", l.Group)) {
-				t.Fatalf("%+v: node %d is foreseen to lead group %d, which has no majority", whatIf, l.To, l.Group)
+				t.Fatalf("%+v: node %d is predicted to lead group %d, which has no majority", whatIf, l.To, l.Group)
 			}
 		}
 		for _, r := range forecast.Replicas {
@@ -88,7 +88,7 @@ func TestForesee(t *testing.T) {
 }
 
 // A dry run completes for a cluster with the maximum number of shards.
-func TestForeseeManyShards(t *testing.T) {
+func TestPredictManyShards(t *testing.T) {
 	r := topologytest.NewServingCluster()
 	r.MustApply(t, topologytest.InitCommand(shardmap.ShardsMax, 1, 4))
 	for range 4 {
@@ -97,20 +97,20 @@ func TestForeseeManyShards(t *testing.T) {
 			r.MustApply(t, topology.Finish{Operation: o.ID, Done: true})
 		}
 	}
-	forecast, err := Foresee(t.Context().Err, r.State, topologytest.AllUp(r.State), WhatIf{Command: topology.AddGroups{Groups: []topology.NewGroup{{Nodes: []raft.NodeID{1}}}}})
+	forecast, err := Predict(t.Context().Err, r.State, topologytest.AllUp(r.State), WhatIf{Command: topology.AddGroups{Groups: []topology.NewGroup{{Nodes: []raft.NodeID{1}}}}})
 	if want := shardmap.ShardsMax / 5; err != nil || len(forecast.Waits) > 0 || len(forecast.Shards) != want {
 		t.Errorf("the dry run moves %d shards, want %d; remaining problems: %v; error: %v", len(forecast.Shards), want, forecast.Waits, err)
 	}
 }
 
 // A node that a dry run adds supports the level of the cluster.
-func TestForeseeANodeAtEachLevel(t *testing.T) {
+func TestPredictANodeAtEachLevel(t *testing.T) {
 	r := afterBringUp(t)
 	for _, raise := range []topology.Command{nil, topology.RaiseLevel{Level: protocol.Level9, Nodes: []raft.NodeID{1, 2, 3, 4}}} {
 		if raise != nil {
 			r.MustApply(t, raise)
 		}
-		if _, err := Foresee(t.Context().Err, r.State, topologytest.AllUp(r.State), WhatIf{Add: []string{"z"}}); err != nil {
+		if _, err := Predict(t.Context().Err, r.State, topologytest.AllUp(r.State), WhatIf{Add: []string{"z"}}); err != nil {
 			t.Errorf("at level %d, a dry run that adds a node failed: %v", r.State.FeatureLevel(), err)
 		}
 	}

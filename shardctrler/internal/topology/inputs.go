@@ -11,34 +11,34 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
-// Scene holds all inputs of a decision: the state and what the planner observed. It is stored with the
+// DecisionInputs holds all inputs of a decision: the state and what the planner observed. It is stored with the
 // decision, so that the decision can be explained and replayed later.
-type Scene struct {
+type DecisionInputs struct {
 	State    *State
 	Observed Observed
 }
 
-// The first byte of an encoded scene says whether it is compressed.
+// The first byte of encoded inputs says whether they are compressed.
 const (
-	scenePlain byte = iota
-	scenePacked
+	inputsPlain byte = iota
+	inputsPacked
 )
 
-// encodeScene encodes the inputs of a decision. It leaves out what no decision depends on, such as events, old configs
+// encodeInputs encodes the inputs of a decision. It leaves out what no decision depends on, such as events, old configs
 // and moves that have ended for good.
-func encodeScene(s *State, o Observed) []byte {
-	c := &codec{b: []byte{scenePlain}}
+func encodeInputs(s *State, o Observed) []byte {
+	c := &codec{b: []byte{inputsPlain}}
 	trimmed, config := *s, s.Config()
 	trimmed.Configs = s.Configs[max(0, len(s.Configs)-1):]
 	trimmed.Moves = slices.DeleteFunc(slices.Clone(s.Moves), func(m Move) bool {
 		mayBeCancelled := s.Has(protocol.Level7) && m.isInterrupted(s) && config.Owner(m.Shard) == m.To
 		return !m.Active() && !mayBeCancelled
 	})
-	c.scene(&trimmed, &o)
+	c.inputs(&trimmed, &o)
 	return c.b
 }
 
-func (c *codec) scene(s *State, o *Observed) {
+func (c *codec) inputs(s *State, o *Observed) {
 	c.version(recordVersion)
 	c.meta(s)
 	codeList(c, &s.Nodes, c.node)
@@ -103,11 +103,11 @@ var compressors = sync.Pool{New: func() any {
 	return w
 }}
 
-// packScene is like encodeScene, with compression. It returns nil if the result is too large to be stored.
-func packScene(s *State, o Observed) []byte {
-	plain := encodeScene(s, o)
+// packInputs is like encodeInputs, with compression. It returns nil if the result is too large to be stored.
+func packInputs(s *State, o Observed) []byte {
+	plain := encodeInputs(s, o)
 	var packed bytes.Buffer
-	packed.WriteByte(scenePacked)
+	packed.WriteByte(inputsPacked)
 	w := compressors.Get().(*flate.Writer)
 	defer compressors.Put(w)
 	w.Reset(&packed)
@@ -115,31 +115,31 @@ func packScene(s *State, o Observed) []byte {
 	if err == nil {
 		err = w.Close()
 	}
-	if err != nil || packed.Len() > sceneMax {
+	if err != nil || packed.Len() > inputsBytesMax {
 		return nil
 	}
 	return packed.Bytes()
 }
 
-// DecodeScene decodes the stored inputs of a decision.
-func DecodeScene(b []byte) (Scene, error) {
+// DecodeInputs decodes the stored inputs of a decision.
+func DecodeInputs(b []byte) (DecisionInputs, error) {
 	if len(b) == 0 {
-		return Scene{}, fmt.Errorf("its inputs were too large to store")
+		return DecisionInputs{}, fmt.Errorf("its inputs were too large to store")
 	}
 	c := &codec{b: b[1:], reading: true}
-	if b[0] == scenePacked {
-		plain, err := io.ReadAll(io.LimitReader(flate.NewReader(bytes.NewReader(b[1:])), sceneUnpackedMax))
+	if b[0] == inputsPacked {
+		plain, err := io.ReadAll(io.LimitReader(flate.NewReader(bytes.NewReader(b[1:])), unpackedInputsMax))
 		if err != nil {
-			return Scene{}, fmt.Errorf("%w: %w", errMalformed, err)
+			return DecisionInputs{}, fmt.Errorf("%w: %w", errMalformed, err)
 		}
 		c.b = plain
 	}
 	s, o := new(State), Observed{}
-	c.scene(s, &o)
+	c.inputs(s, &o)
 	if err := c.end(); err != nil {
-		return Scene{}, err
+		return DecisionInputs{}, err
 	}
-	return Scene{s, o}, CheckState(s)
+	return DecisionInputs{s, o}, CheckState(s)
 }
 
 // withoutUnusedLoads returns the observation without the loads, unless a planned operation depends on them.
