@@ -8,29 +8,7 @@
 //
 // This package is a part of the server. It is not for users, and its API may change in any release.
 //
-// # Terms
-//
-//   - A config is a numbered table that assigns each shard to a group.
-//   - The identity of a node is its cluster ID and its node ID. To found a cluster is
-//     to create it, with this node as the first.
-//   - The epoch of a group numbers its memberships.
-//   - A new group is born when it has received its first shards.
-//   - A turn is one iteration of the reconciler.
-//   - An order is an administrative command of an operator, such as a shard move; see below.
-//   - The host of a node runs its Raft replicas.
-//   - A report is what a node says about itself and the groups that it leads.
-//   - A replica of the config group is fresh if it knows its leader and has applied all that it knows to be committed.
-//   - A replica has halted if it applies no entries until it is repaired. It is suspect if its log has lost entries.
-//   - A move copies a shard from a source group to a target group. At the hand-off, the source stops serving it.
-//   - A receipt is the stored outcome of an order. A repeated order gets it back.
-//   - A feature level says what nodes may write. It rises after an upgrade. A node is prepared for a level once it
-//     has marked its files with that level, so that older releases refuse them.
-//   - A node that keeps failing is put on probation: the planner avoids it.
-//   - A concern is a problem or a warning that is shown to operators.
-//   - A pass is one comparison of a group's replicas over all keys. A finding is damage that was found or repaired.
-//     In a dispute, replicas differ and no majority of them agrees.
-//   - After a recovery, a group's shards are in doubt until a Settle operation has
-//     decided which copy of each shard counts.
+// The comment of package topology defines the terms, such as order, config and epoch.
 //
 // # The reconciler
 //
@@ -43,7 +21,7 @@
 //
 // An operation is in the log before anything is sent, and every step can be repeated.
 // So the config group may lose its leader at any point; the next one continues.
-// [Reconciler.Turn] runs one iteration of this loop, so that a simulator can drive it.
+// [Reconciler.Turn] runs one turn of this loop, so that a simulator can drive it.
 //
 // The reconciler backs off if the log refuses an operation as invalid (reconciler_refusals.go), and warns of work that
 // makes no progress (reconciler_stalls.go).
@@ -69,6 +47,7 @@
 //   - A data directory of another cluster, and a new node that expects another name than the cluster has.
 //   - A node whose release does not support the feature level of the cluster (package
 //     internal/protocol). upgrade.go raises the level.
+//   - Orders, dry runs and explanations while the cluster is below protocol.Serving: see olddata.go.
 //
 // # Wiring a node
 //

@@ -6,9 +6,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/cost"
 )
 
-// The planner knows about processor time from feature level 7 on. Before that, older nodes would look less busy than they
-// are.
-
 // Cost returns the microseconds of processor time that the shard's requests take in a second, at the replicas that answer
 // them. A write takes about its fixed cost again at each follower.
 func (l ShardLoad) Cost() uint64 { return cost.Micros(l.Reads+l.Writes, l.Bytes, l.timedMicros) }

@@ -23,31 +23,17 @@
 // # Terms
 //
 //   - An order is a command of an operator. Its receipt is its stored outcome, which a repeated order gets back.
-//   - The shard table (State.Shards) says which group serves each shard. A data group is any group but the config
-//     group.
-//   - A move copies a shard from a source group to a target group. At the hand-off, the source stops serving it.
-//   - A node is live if it is up, responds, and is neither unfit (see below) nor in maintenance. It is silent while it
-//     does not respond.
-//   - A node in maintenance may stop at any moment, and is not replaced; see maintenance.go.
-//   - To drain a node is to move all its replicas to other nodes.
-//   - A feature level says what nodes may write. It rises when an operator finishes an upgrade.
-//   - The load of a shard measures its requests. Its weight measures its size, and is 1 for a shard of the usual size.
-//   - A decision is a plan or an order. It is stored with the inputs that it was made from.
-//   - A draft is a State while a log entry is changing it.
-//   - The Birth of a new group gives it its first shards. The group is then born.
+//   - A decision is a plan or an order. It is stored with its inputs.
+//   - The shard table (State.Shards) says which group serves each shard. A data group is any group but the config group.
 //   - The epoch of a group numbers its memberships. The generation of a shard grows whenever another group serves it.
-//   - A copy is the move of a shard, or a new replica. A copy is held while its nodes are told to stop it, and to keep
-//     what they have copied; see [Holds].
-//   - A pinned shard stays in the group to which an operator has moved it, and a pinned replica on its node.
-//   - A spared shard stays in its group for a while, because an operator has cancelled its move.
-//   - A slow or distant node needs far longer than other voters to reach a majority, so they lead; see speed.go.
-//   - A hot node or group has been near its limit for some time (strain.go, processors.go). A relief takes work off it.
-//     A critical node is so near its limit that its leaders leave sooner.
-//   - A node that keeps failing is on probation: the planner avoids it. If it keeps failing for long, it is unfit,
-//     and its replicas move to other nodes.
-//   - A pass is one comparison of a group's replicas over all keys. A finding is damage that was found or repaired.
-//     In a dispute, replicas differ and no majority of them agrees.
+//   - A new group is born when it has received its first shards.
+//   - A copy is the move of a shard, or a new replica. It is held while its nodes are told to suspend it; see [Holds].
+//   - The load of a shard measures its requests. Its weight measures its size, and is 1 for a shard of the usual size.
+//   - A hot node or group has been near its limit for some time. A relief takes work off it.
 //   - After a recovery, a group is in doubt until a Settle operation has compared its shards with the shard table.
+//
+// The other terms are defined where they are implemented: slow and distant nodes in speed.go, probation in probation.go,
+// and checks for damage in checks.go.
 //
 // # Invariants
 //

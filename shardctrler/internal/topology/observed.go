@@ -16,7 +16,7 @@ type Observed struct {
 	Nodes []ObservedNode
 	// Groups is sorted by ID. It has only the groups whose leaders have reported.
 	Groups []ObservedGroup
-	// SeemSlow lists the nodes whose present round trips are slow. It is empty below feature level 7.
+	// SeemSlow lists the nodes whose present round trips are slow.
 	SeemSlow []raft.NodeID
 	// Standings is only for explanations. No plan may use it, because decisions do not store it.
 	Standings map[raft.NodeID]*Standing
@@ -29,12 +29,12 @@ type Observed struct {
 	// from the events. The planner cannot call that method itself, because the stored inputs of a decision omit the
 	// events.
 	ZonesArriving bool
-	// CopiesMax limits the copies that run in the cluster, from feature level 6 on. Repairs count, but never wait for it.
+	// CopiesMax limits the copies that run in the cluster. Repairs count, but never wait for it.
 	// If it is 0, the limit follows from the number of nodes.
 	CopiesMax uint64
-	// Ending holds the moves that are catching up or handing off, sorted. It is used from feature level 6 on.
+	// Ending holds the moves that are catching up or handing off, sorted.
 	Ending []OperationID
-	// Imports holds the running moves that have copied something, sorted by ID. It is used from feature level 6 on.
+	// Imports holds the running moves that have copied something, sorted by ID.
 	Imports []ObservedImport
 	// Strains is set by TrackLoads.
 	Strains Strains
@@ -71,13 +71,13 @@ type ObservedNode struct {
 	Millicores uint64
 	Disk       Disk
 	// MovesMax is how many moves the node's pace allows out of the groups that it leads, and separately into them. It is 0
-	// if the node has not reported yet. It is used from feature level 6 on.
+	// if the node has not reported yet.
 	MovesMax uint64
 	// BusyMillicores is the processor time that the node has used in about the last ten seconds, for any work, in
-	// thousandths of a core. It is 0 if it is unknown, and below feature level 7.
+	// thousandths of a core. It is 0 if it is unknown.
 	BusyMillicores uint64
 	// HostShareMillicores is the node's part of a machine that it shares. It changes with the load, so the layout ignores it.
-	// It is 0 if the node is alone there, and below feature level 7.
+	// It is 0 if the node is alone there.
 	HostShareMillicores uint64
 }
 
@@ -125,11 +125,9 @@ type ObservedMember struct {
 	Lag int64
 	// Stalled is true for a learner that has made no progress for a long time.
 	Stalled bool
-	// WrittenBytes is the disk space that a learner's snapshot has taken so far. Only plans from feature level 6 on may use
-	// it.
+	// WrittenBytes is the disk space that a learner's snapshot has taken so far.
 	WrittenBytes int64
-	// CatchingUp is true for a learner to which the leader is sending log entries, so it needs no snapshot. It is used
-	// from feature level 6 on.
+	// CatchingUp is true for a learner to which the leader is sending log entries, so it needs no snapshot.
 	CatchingUp bool
 	// Damaged is true if a part of the member's data is unreadable or wrong.
 	Damaged bool

@@ -69,7 +69,7 @@ type GroupStrain struct {
 	hasMove  bool
 }
 
-// Strains is what the planner knows of earlier loads, from feature level 7 on. Its lists are sorted by ID, and are never
+// Strains is what the planner knows of earlier loads. Its lists are sorted by ID, and are never
 // modified. Unlike the loads of shards, it is stored with every plan.
 type Strains struct {
 	nodes  []NodeStrain
