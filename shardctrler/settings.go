@@ -185,14 +185,15 @@ func (s settingsServer) SetSetting(ctx context.Context, r *flotillav1.SetSetting
 		return nil, toStatus(err)
 	}
 	return forwardOrderTo(ctx, s.controller, func(ctx context.Context) (*flotillav1.ClusterSettings, error) {
-		return s.controller.set(ctx, command)
+		return s.set(ctx, command)
 	}, func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.ClusterSettings, error) {
 		return flotillav1.NewSettingsClient(conn).SetSetting(ctx, r)
 	})
 }
 
 // set changes a setting at the leader.
-func (c *Controller) set(ctx context.Context, command topology.Set) (*flotillav1.ClusterSettings, error) {
+func (s settingsServer) set(ctx context.Context, command topology.Set) (*flotillav1.ClusterSettings, error) {
+	c := s.controller
 	buildCommand := func(s *topology.State) (topology.Command, error) {
 		if command.Name != topology.SettingReplicas {
 			return command, nil

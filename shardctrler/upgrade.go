@@ -78,14 +78,15 @@ func (u upgradesServer) Upgrade(ctx context.Context, r *flotillav1.UpgradeReques
 			return c.finishUpgrade(ctx, UpgradeOrder{Initiator: fmt.Sprintf("an operator at node %d", c.self()),
 				Caller: access.CallerOf(ctx).Name(), AdoptClients: r.AdoptClients, Force: r.Force})
 		}
-		return c.upgradeStatus(ctx)
+		return u.status(ctx)
 	}, func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.UpgradeStatus, error) {
 		return flotillav1.NewUpgradesClient(conn).Upgrade(ctx, r)
 	})
 }
 
-// upgradeStatus reports the feature levels at the leader.
-func (c *Controller) upgradeStatus(ctx context.Context) (*flotillav1.UpgradeStatus, error) {
+// status reports the feature levels at the leader.
+func (u upgradesServer) status(ctx context.Context) (*flotillav1.UpgradeStatus, error) {
+	c := u.controller
 	s, err := c.leaderState(ctx)
 	if err != nil {
 		return nil, err
