@@ -28,11 +28,6 @@ func IsNotInitialised(message string) bool { return strings.HasPrefix(message, n
 // IsNotJoined reports whether a node says that it has no cluster, although one may exist.
 func IsNotJoined(message string) bool { return strings.HasPrefix(message, notJoined) }
 
-// MentionsNoCluster reports whether any part of a message says that a node has no cluster.
-func MentionsNoCluster(message string) bool {
-	return strings.Contains(message, notInitialised) || strings.Contains(message, notJoined)
-}
-
 // IsNodeRemoved reports whether a registration was refused because the node was removed.
 func IsNodeRemoved(message string) bool {
 	return strings.HasPrefix(message, "this node was removed from the cluster")

@@ -28,9 +28,6 @@ func IsFromNode(line string) bool { return strings.HasPrefix(line, "node ") }
 // OmitsOthers reports whether a line ends a list that was too long.
 func OmitsOthers(line string) bool { return line == "more of the same kind" }
 
-// IsCutShort reports whether a line of a forecast says that planning has stopped before its end.
-func IsCutShort(line string) bool { return strings.HasPrefix(line, "planning stopped") }
-
 var probation = regexp.MustCompile(`^node \d+ \(.*\) is on probation`)
 
 // IsProbation reports whether a warning of the planner is about a node on probation.
