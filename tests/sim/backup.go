@@ -13,6 +13,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -63,10 +64,10 @@ type groupCopy struct {
 	askedAt time.Duration
 }
 
-// beginBackups takes backups until the run ends. It does so for one seed in three, and only from feature level 2 on.
+// beginBackups takes backups until the run ends. It does so for one seed in three.
 func (w *world) beginBackups() {
 	rng := rand.New(rand.NewPCG(w.options.Seed, 0x6261636b))
-	if rng.IntN(3) > 0 || w.rollout.level < 2 {
+	if rng.IntN(3) > 0 {
 		return
 	}
 	b := &backup{w: w, rng: rng}
@@ -171,7 +172,7 @@ func (b *backup) copyAll() bool {
 // read.
 func (b *backup) randomNodeWith(id raft.GroupID) *node {
 	n := b.w.nodes[b.rng.IntN(len(b.w.nodes))]
-	if !n.up() || n.pausedUntil > b.w.now || n.host == nil || !n.kv.Born(id) || n.kv.GroupLevel(id) < 2 {
+	if !n.up() || n.pausedUntil > b.w.now || n.host == nil || !n.kv.Born(id) || n.kv.GroupLevel(id) < protocol.Serving {
 		return nil
 	}
 	return n

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/routing"
 )
 
@@ -46,7 +45,7 @@ type burstRole struct {
 // burstOfTxns sometimes starts transactions that may share a bundle, and reports whether it has.
 func (c *client) burstOfTxns() bool {
 	w, m := c.w, c.router.Map()
-	if c.options.FrameCalls == 0 || m == nil || m.Level < protocol.Level2 || w.txns.burstPercent == 0 || !w.chance(w.txns.burstPercent) {
+	if c.options.FrameCalls == 0 || m == nil || w.txns.burstPercent == 0 || !w.chance(w.txns.burstPercent) {
 		return false
 	}
 	reads := w.chance(40)

@@ -10,13 +10,15 @@ import (
 // TestBundles runs bursts of transactions on a few accounts, with all faults.
 func TestBundles(t *testing.T) {
 	var total Counts
-	for i := range uint64(cmp.Or(*seedsFlag, size.Choose(t, 10, 200))) {
-		total.Add(runBundles(t, *firstFlag+i))
+	c := &total.Bundles
+	lacksACase := func() bool { return *seedsFlag == 0 && min(c.Reads, c.Writes, c.Alone, c.Lost, c.InDoubt) == 0 }
+	// Some cases are rare, so further seeds run until each has occurred.
+	for i := 0; i < cmp.Or(*seedsFlag, size.Choose(t, 10, 200)) || (lacksACase() && i < 200); i++ {
+		total.Add(runBundles(t, *firstFlag+uint64(i)))
 	}
-	c := total.Bundles
-	t.Logf("%+v", c)
-	if *seedsFlag == 0 && min(c.Reads, c.Writes, c.Alone, c.Lost, c.InDoubt) == 0 {
-		t.Errorf("got %+v, want some of each", c)
+	t.Logf("%+v", *c)
+	if lacksACase() {
+		t.Errorf("got %+v, want some of each", *c)
 	}
 }
 

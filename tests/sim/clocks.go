@@ -16,22 +16,14 @@ type clockProfile struct {
 	clients []time.Duration
 }
 
-func drawClocks(seed uint64, releases rollout, sessionsMax int) (p clockProfile) {
+func drawClocks(seed uint64, sessionsMax int) (p clockProfile) {
 	rng := rand.New(rand.NewPCG(seed, 0x636c6f636b))
 	pick := func(list ...time.Duration) time.Duration { return list[rng.IntN(len(list))] }
 	const day = 24 * time.Hour
 	for range maxClients {
-		// The old release does not tell clients its time, so it only accepts sessions from nearly
-		// correct clocks.
-		if releases.release == oldRelease {
-			p.clients = append(p.clients, pick(0, 0, 30*time.Second, -30*time.Minute))
-		} else {
-			p.clients = append(p.clients, pick(0, 0, 0, 30*time.Second, -30*time.Minute, 3*time.Hour, -3*time.Hour, 40*day, -40*day))
-		}
+		p.clients = append(p.clients, pick(0, 0, 0, 30*time.Second, -30*time.Minute, 3*time.Hour, -3*time.Hour, 40*day, -40*day))
 	}
-	if releases.release == newRelease || releases.installEvery > 0 {
-		p.jumpAhead = pick(0, 0, 30*time.Minute, 5*time.Hour, 30*day)
-	}
+	p.jumpAhead = pick(0, 0, 30*time.Minute, 5*time.Hour, 30*day)
 	// A group at its session limit evicts only sessions above a minimum age. A session that starts in the future would
 	// take too long to reach that age.
 	if sessionsMax > 0 {
@@ -70,13 +62,10 @@ func (w *world) resetClocks() {
 type clockFault struct{ from, to time.Duration }
 
 // endClockFaults is called when all clocks are correct again. The faults end after clockSpreadDelay, when all nodes
-// have learned of the correction. At feature level 1 a group's time may stay ahead, so a jump of all clocks never
-// counts as ended.
+// have learned of the correction.
 func (w *world) endClockFaults() {
 	for i := range w.clockLog.faults {
-		if w.clocks.jumpAhead == 0 || w.rollout.level > 1 {
-			w.clockLog.faults[i].to = min(w.clockLog.faults[i].to, w.now+clockSpreadDelay)
-		}
+		w.clockLog.faults[i].to = min(w.clockLog.faults[i].to, w.now+clockSpreadDelay)
 	}
 }
 

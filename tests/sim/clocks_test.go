@@ -11,7 +11,9 @@ import (
 func TestWritesAfterClocksWereAhead(t *testing.T) {
 	for seed := uint64(1); seed <= 3; seed++ {
 		w := newWorld(Options{Seed: seed})
-		w.rollout = rollout{release: newRelease, level: 2 - uint32(seed%2)}
+		// At the newest level some transactions are made to fail; see undone.go.
+		w.rollout = rollout{release: newRelease, level: oldRelease}
+		w.txns.leaderFaultRate, w.txns.clientFaultRate = 0, 0
 		w.clocks = clockProfile{jumpAhead: 5 * time.Hour, clients: []time.Duration{0, 3 * time.Hour, -40 * 24 * time.Hour, 0}}
 		w.profile.beQuiet()
 		w.profile.duration = 16 * time.Second
@@ -22,9 +24,7 @@ func TestWritesAfterClocksWereAhead(t *testing.T) {
 		}
 		writes := 0
 		for _, o := range w.history.ops {
-			isRefusedTxn := w.rollout.level < 2 && (o.kind == opTxn || o.inTxn)
-			if !o.writes() || !w.clockLog.clocksCorrect(o.begin, o.begin) || isRefusedTxn {
-				// At feature level 1, a cluster refuses transactions on several shards.
+			if !o.writes() || o.inTxn || o.mayFail || !w.clockLog.clocksCorrect(o.begin, o.begin) {
 				continue
 			}
 			writes++
@@ -32,9 +32,7 @@ func TestWritesAfterClocksWereAhead(t *testing.T) {
 				t.Errorf("seed %d: client %d waited %v although the clocks were correct: %v", seed, -o.client, took, o)
 			}
 		}
-		// At level 1 only the writes before the jump count, and their number depends on the seed.
-		hasTooFewWrites := writes < 100 && w.rollout.level > 1
-		if r.Counts.Jumps != 1 || hasTooFewWrites {
+		if r.Counts.Jumps != 1 || writes < 100 {
 			t.Errorf("seed %d: got %d jumps and %d writes with correct clocks, want 1 jump and at least 100 writes", seed, r.Counts.Jumps, writes)
 		}
 	}

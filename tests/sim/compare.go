@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -33,11 +32,11 @@ func (cs comparisons) forGroup(g raft.GroupID) *comparison {
 	return cs[g]
 }
 
-// beginComparisons compares replicas at random times, as soon as the cluster has the feature level for that.
+// beginComparisons compares replicas at random times.
 func (w *world) beginComparisons() {
 	w.every(func() time.Duration { return w.upTo(2 * w.profile.compareEvery) }, func() {
 		n := w.anyUp()
-		if w.phase != phaseFaulty || n == nil || n.host == nil || n.groupsLevel() < protocol.Level5 {
+		if w.phase != phaseFaulty || n == nil || n.host == nil {
 			return
 		}
 		for _, s := range n.host.Statuses() {
@@ -82,8 +81,7 @@ func (n *node) compare(g raft.GroupID) {
 	}, n.runUntilIdleFunc(proc))
 }
 
-// comparedAll runs the final pass over all groups, and reports whether it is complete. The pass runs at every feature
-// level, because after an upgrade a cluster will compare the data that it stored at lower levels.
+// comparedAll runs the final pass over all groups, and reports whether it is complete.
 func (w *world) comparedAll() bool {
 	complete := true
 	for _, r := range w.replicas() {

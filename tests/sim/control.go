@@ -189,10 +189,7 @@ func (n *node) registerHere(r shardctrler.Registration, sender protocol.Node, re
 	if n.host == nil || !n.leadsConfigGroup() || protocol.Check(n.greeting().Node, sender) != nil {
 		return
 	}
-	command := ctrltest.Register{Registration: r}
-	if n.control.machine.State().Has(2 /* feature level */) {
-		command.Highest = sender.Current
-	}
+	command := ctrltest.Register{Registration: r, Highest: sender.Current}
 	n.host.ProposeUrgent(raft.ConfigGroup, ctrltest.EncodeCommand(command), func(res multiraft.Result) {
 		if registered, ok := res.Value.(ctrltest.Registered); ok && res.Err == nil {
 			respond(registered.Node, n.control.machine.State().Level)
@@ -450,11 +447,9 @@ func (n *node) askReports(leadership *leaderTerm) {
 			if w.hardware != nil && peer.control.shardMap != nil {
 				w.hardware.fillReport(peer, report)
 			}
-			if peer.levels.Highest() > oldRelease {
-				report.Protocol = peer.levels.Highest()
-				report.Level = peer.levels.Prepared()
-				report.Links = peer.roundTrips.Report(peer.clock(), 0 /* totalBytes */)
-			}
+			report.Protocol = peer.levels.Highest()
+			report.Level = peer.levels.Prepared()
+			report.Links = peer.roundTrips.Report(peer.clock(), 0 /* totalBytes */)
 			peer.send(n, func() { leadership.reports = newestReports(leadership.reports, report) })
 		})
 	}

@@ -108,11 +108,12 @@
 //     pause between two steps. See aimed.go.
 //   - Reads: a slow one takes its view long after it has got its read index. See detached.go.
 //   - An operator keeps requesting shard moves, new groups and drains, and pauses or cancels them.
-//   - Releases: in three of ten runs the cluster stays at feature level 1, and in three it begins
-//     at the newest level. In the others all nodes begin with an old release. They get the new one, and
-//     sometimes the old one again, and an operator tries to finish the upgrade. See levels.go.
+//   - Releases: in three of ten runs the cluster begins at the newest feature level. In three it stays at
+//     protocol.Serving, and in half of those it must first raise itself to that level. In the others all nodes begin
+//     with the last release. They get the new one, and sometimes the old one again, and an operator tries to finish
+//     the upgrade. See levels.go.
 //
-// From feature level 5 on, leaders compare the replicas of all groups at random times (compare.go).
+// Leaders compare the replicas of all groups at random times (compare.go).
 //
 // Finally all faults end. Within 40 simulated seconds every group must serve
 // again, all replicas must have caught up, all operator commands must have completed, and

@@ -57,10 +57,10 @@ func (f *freezer) turn() {
 		q := &flotillav1.CloseRequest{ClusterId: clusterID, Group: uint64(g.ID), Backup: protocol.Frozen}
 		closure := n.kv.Closure(g.ID)
 		switch frozen := closure != nil; {
-		case g.ID == raft.ConfigGroup || n.kv.GroupLevel(g.ID) < protocol.Level4:
+		case g.ID == raft.ConfigGroup || n.kv.GroupLevel(g.ID) < protocol.Serving:
 			continue
-		case frozen && w.now >= f.thawAt[g.ID] && n.kv.GroupLevel(g.ID) >= protocol.Level5 && closure.GetName() == protocol.Frozen:
-			// From feature level 5 on, a thaw has two steps. This one marks the group as thawing.
+		case frozen && w.now >= f.thawAt[g.ID] && closure.GetName() == protocol.Frozen:
+			// A thaw has two steps. This one marks the group as thawing.
 			q.Reason = flotillav1.Closure_FREEZE
 			q.Backup = protocol.Thawing
 		case frozen && w.now >= f.thawAt[g.ID]:

@@ -2,8 +2,7 @@ package sim
 
 import "testing"
 
-// TestFrozenGroups runs seeds with freezes until it finds one whose feature level
-// supports them.
+// TestFrozenGroups runs seeds with freezes until it finds one that freezes and thaws a group.
 func TestFrozenGroups(t *testing.T) {
 	t.Parallel()
 	for i := uint64(1); i <= 50; i++ {

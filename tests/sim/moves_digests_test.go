@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv"
 )
 
-// The tests in this file cover moves that are verified by digests, which begin at feature level 6 or later.
+// The tests in this file cover moves that are verified by digests.
 
 // The entries of a move to which the tests react.
 const (

@@ -268,7 +268,7 @@ func (ctl *control) isMoveHeld(id uint64) bool {
 }
 
 func (ctl *control) canHoldReplicas() bool {
-	return ctl.shardMap != nil && ctl.shardMap.Level >= protocol.Level6
+	return ctl.shardMap != nil && ctl.shardMap.Level >= protocol.Serving
 }
 
 func (ctl *control) isReplicaHeld(key raft.ReplicaKey) bool {

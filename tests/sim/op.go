@@ -70,6 +70,8 @@ type op struct {
 	backup bool
 	// longDeadline makes the client wait until the operation completes.
 	longDeadline bool
+	// mayFail is true if the operation may fail without any fault: its deadline is very short, or it waits for no lock.
+	mayFail bool
 	// txn is set if kind is opTxn.
 	*txn
 

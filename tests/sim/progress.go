@@ -300,8 +300,8 @@ func (w *world) finish() {
 		}
 		return
 	}
-	if h.finalReads > 0 && h.finalReadAll.outcome != outcomeOK && w.clients[0].router.Map().Level >= newRelease {
-		w.fail("Progress", "nobody can read all keys together, although the cluster has the feature level for that")
+	if h.finalReads > 0 && h.finalReadAll.outcome != outcomeOK {
+		w.fail("Progress", "nobody can read all keys together")
 	}
 	for _, o := range h.ops[len(h.ops)-h.finalReads:] {
 		if reason := w.watcher.pending(o); reason != "" {

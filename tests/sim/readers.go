@@ -7,7 +7,6 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/assert"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -77,7 +76,7 @@ func (c *client) aimAtEnd(transfer *op) {
 
 // aimAtMove makes a client read the lists of a group that is moving a shard, so that some reads outlast the move.
 func aimAtMove(w *world, group raft.GroupID) {
-	if w.txns.percent == 0 || w.txns.readPercent == 0 || w.rollout.level < protocol.Level2 || len(w.clients) == 0 {
+	if w.txns.percent == 0 || w.txns.readPercent == 0 || len(w.clients) == 0 {
 		return
 	}
 	c := w.clients[w.rng.IntN(len(w.clients))]

@@ -334,14 +334,9 @@ func (w *world) maybeCorrupt(r *flotillav1.PullResponse) *flotillav1.PullRespons
 // serve handles a request. It calls respond unless the process ends first.
 func (n *node) serve(q *flotillav1.Request, respond func(*flotillav1.Response)) {
 	proc := n.process
-	// The old release ignores Request.Nearby, and does not set Response.ClockMs.
-	q.Nearby = q.Nearby && n.levels.Highest() != oldRelease
 	n.kv.Submit(context.Background(), []*flotillav1.Request{q}, func(r *flotillav1.Response) {
 		if n.process != proc || n.silent {
 			return
-		}
-		if n.levels.Highest() == oldRelease {
-			r.ClockMs = 0
 		}
 		respond(r)
 	})

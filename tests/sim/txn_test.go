@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -78,7 +77,7 @@ func (s *txnScenario) run(seed uint64, withMoves bool) {
 	if withMoves {
 		p.moveEvery = 150 * time.Millisecond
 	}
-	w.rollout = rollout{release: newRelease, level: 2}
+	w.rollout = rollout{release: newRelease, level: newRelease}
 	w.clocks.jumpAhead = 0
 	w.txns = txnProfile{percent: 90, accounts: 3}
 	w.onStep = s.onStep
@@ -171,8 +170,7 @@ func (s *txnScenario) inject(n *node) {
 }
 
 // TestHotAccounts runs transfers from one account over slow links, with all faults. So groups offer to decide them, or
-// offer a batch if there are few accounts. Every fourth run has feature level 6, at which there must be
-// neither offers nor results from Prepare.
+// offer a batch if there are few accounts.
 func TestHotAccounts(t *testing.T) {
 	var total Counts
 	for i := range uint64(cmp.Or(*seedsFlag, size.Choose(t, 8, 40))) {
@@ -191,15 +189,9 @@ func TestHotAccounts(t *testing.T) {
 			w.txns.accounts = 3
 			w.txns.takesBatchOffers = true
 		}
-		if seed%4 == 0 {
-			w.rollout.level = protocol.Level6
-		}
 		r := w.run()
 		if r.Violation != nil {
 			t.Fatalf("%v\nreplay: go test ./tests/sim -run HotAccounts -first %d -seeds 1", r.Violation, seed)
-		}
-		if seed%4 == 0 && r.Counts.Offers+r.Counts.BatchOffers+r.Counts.Forecasts > 0 {
-			t.Errorf("seed %d has %d offers and %d forecasts at level 6", seed, r.Counts.Offers+r.Counts.BatchOffers, r.Counts.Forecasts)
 		}
 		total.Add(r.Counts)
 	}

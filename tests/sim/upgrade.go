@@ -191,7 +191,7 @@ func (n *node) completeUpgrade(leadership *leaderTerm, s *shardctrler.State) {
 	for _, report := range leadership.reports {
 		preparedLevel = max(preparedLevel, report.GetLevel())
 	}
-	if n.levels.Highest() == newRelease && !s.Has(preparedLevel) && n.w.now-leadership.lastUpgradeAttempt >= completeEvery {
+	if !s.Has(preparedLevel) && n.w.now-leadership.lastUpgradeAttempt >= completeEvery {
 		leadership.lastUpgradeAttempt = n.w.now
 		n.raiseLevel(preparedLevel, "a node")
 	}
@@ -204,7 +204,7 @@ func (w *world) endRollout() {
 	if r.installEvery == 0 {
 		return
 	}
-	r.mustFinish = w.clocks.jumpAhead > 0 || w.chance(75)
+	r.mustFinish = w.chance(75)
 	r.selfCompletes = w.chance(50)
 	for _, n := range w.nodes {
 		if n.filesLevel > oldRelease && !n.wiped {

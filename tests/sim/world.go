@@ -325,7 +325,7 @@ func newWorld(o Options) *world {
 		w.rollout = rollout{release: newRelease, level: newRelease}
 		w.txns = txnProfile{}
 	}
-	w.clocks = drawClocks(o.Seed, w.rollout, w.profile.sessionsMax)
+	w.clocks = drawClocks(o.Seed, w.profile.sessionsMax)
 	w.comparisons = make(comparisons)
 	w.trace = trace{printLine: o.Timeline}
 	w.network = newNetwork(w)
