@@ -37,8 +37,10 @@ func replyLimitFor(neededBytes int) int { return neededBytes + neededBytes/8 + 1
 // replyLimit returns the size up to which a response is kept without consulting the gate. It allows 1 KiB for each part
 // and 128 bytes for each operation, because the memory for which a command was admitted includes a short reply.
 func (r *request) replyLimit() int {
-	return replyLimitFor(r.DroppedBytes) + r.PartCount()<<10 + r.Ops<<7
+	return replyLimitFor(r.DroppedBytes) + r.PartCount()<<10 + r.Ops*shortReplyBytes
 }
+
+const shortReplyBytes = 128
 
 // setReplyLimit sets the response size limit of a request before it is submitted. Frames have their own limit.
 func (p *pipe) setReplyLimit(r *request) {
@@ -89,7 +91,8 @@ func (p *pipe) droppedBytes(r *request, resp *flotillav1.Response) int {
 		return 0
 	}
 	isNext := r.IsSingleCommand() && r.firstSlot() == p.replies.ring.first()
-	if (isNext || size <= r.ValueBytes() || p.hasShareFor(size)) && p.replies.owner.Fits(size) {
+	isAsEstimated := size <= r.ValueBytes()+r.Ops*shortReplyBytes // A frame's size includes more than its values.
+	if (isNext || isAsEstimated || p.hasShareFor(size)) && p.replies.owner.Fits(size) {
 		return 0
 	}
 	return size
