@@ -56,8 +56,7 @@ func WithPartition(ctx context.Context, partition int) context.Context {
 // because the call may have had an effect. A stream stays with its worker, and a refusal ends it with codes.Unavailable.
 //
 // When the table shows that a worker has lost its lease, the calls and streams that were sent to it fail with
-// codes.Unavailable. Their error matches ErrWorkerLost. Calls to a worker that has left in order go on. So may
-// those to a dead worker, while the set has a worker of release 0.6.0.
+// codes.Unavailable. Their error matches ErrWorkerLost. Calls to a worker that has left in order go on.
 //
 // options are those of grpc.NewClient, and must include credentials. They work as usual, with these exceptions:
 //

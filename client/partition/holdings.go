@@ -140,13 +140,6 @@ func shortText(err error) string {
 // hasStopped reports whether a partition may be handed over. The caller holds mu.
 func (hs *holdings) hasStopped(id int) bool { return hs.byID[id] == nil || hs.byID[id].isOverdue }
 
-// stoppedAmong returns those of the given partitions that may be handed over.
-func (hs *holdings) stoppedAmong(ids []int) []int {
-	hs.mu.Lock()
-	defer hs.mu.Unlock()
-	return slices.DeleteFunc(slices.Clone(ids), func(id int) bool { return !hs.hasStopped(id) })
-}
-
 // closeAll gives up all partitions, and waits until the work on each has ended or is overdue.
 func (hs *holdings) closeAll() error {
 	hs.giveUpAll()

@@ -16,11 +16,6 @@ type membership struct {
 	lease     *client.Lock
 	writer    *writer
 	successor *successorWatch
-	// rest is the worker's own in a mixed set, which has no planner.
-	rest struct {
-		count int
-		until time.Time
-	}
 	// complaint is the kind of trouble that was last logged, or "" if all is well.
 	complaint string
 }
@@ -106,33 +101,15 @@ func (m *membership) obey(ctx context.Context, v *view) (self plan.Self, reporte
 	m.successor.watch(ctx, v.Table.Successor(token))
 	m.standing.update(v, token)
 	reported = m.holdings.describe(&self.Report, duties.Orders)
-	self.Stopped = m.holdings.stoppedAmong(duties.Surplus)
-	self.IsResting = !v.Table.IsPlanned && m.rests(self.Report)
 	return self, reported
-}
-
-// rests reports whether the worker should have no share of a mixed set, because none of its partitions could be opened.
-func (m *membership) rests(r plan.Report) bool {
-	switch {
-	case len(r.Open) > 0:
-		m.rest.count, m.rest.until = 0, time.Time{}
-	case len(r.Failed) > 0 && len(r.Loading) == 0 && !time.Now().Before(m.rest.until):
-		m.rest.until = time.Now().Add(time.Duration(plan.RestAfter(m.rest.count)) * m.options.TTL)
-		m.rest.count++
-	}
-	return time.Now().Before(m.rest.until)
 }
 
 // awaitNews waits until there may be something to do.
 func (m *membership) awaitNews(ctx context.Context, v *view) {
-	stateChanged, stepAt := m.writer.nextStep()
+	stateChanged, stepAt, reportAt := m.writer.nextWrite()
 	if v.err != nil {
 		// No step can run, but a lasting denial must end the worker some time.
-		stateChanged, stepAt = nil, time.Now().Add(m.options.TTL)
-	}
-	var restEnd time.Time
-	if time.Now().Before(m.rest.until) {
-		restEnd = m.rest.until
+		stateChanged, stepAt, reportAt = nil, time.Now().Add(m.options.TTL), time.Time{}
 	}
 	select {
 	case <-v.changed:
@@ -140,7 +117,7 @@ func (m *membership) awaitNews(ctx context.Context, v *view) {
 	case <-m.holdings.news:
 	case <-m.successor.news:
 	case <-m.wishes:
-	case <-at(stepAt, restEnd):
+	case <-at(stepAt, reportAt):
 	case <-ctx.Done():
 	}
 }

@@ -454,7 +454,7 @@ func TestASetSurvivesTheDeletionOfItsKeys(t *testing.T) {
 		f.join(f.client, "a")
 		f.join(f.client, "b")
 		f.awaitBalance(2*handOverMax, "a", "b")
-		for _, prefix := range []string{"", "{carts}/table/head", "{carts}/table/worker/a", "{carts}/lease/", "{carts/2}/fence"} {
+		for _, prefix := range []string{"", "{carts}/table/head", "{carts}/table/worker/a", "{carts}/lease/", "{carts}/state/", "{carts/2}/fence"} {
 			_, err := f.client.Clear(t.Context(), client.Prefix("carts/"+prefix))
 			check(t, err)
 			time.Sleep(handOverMax)

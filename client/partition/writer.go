@@ -23,8 +23,8 @@ type writer struct {
 	// stored is the report that the cluster has, or nil if that is unknown. storedVersion is the version of its key.
 	stored        []byte
 	storedVersion uint64
-	// wasPlanned is true if the last table was.
-	wasPlanned bool
+	// reportAt is when the worker writes its report even if that has not changed. It is zero while the table is planned.
+	reportAt time.Time
 
 	// state mirrors the reports and the history while the worker is the planner. stateChanged is closed when they differ
 	// from those of the last step.
@@ -36,11 +36,13 @@ type writer struct {
 
 // report writes the worker's report if it has changed.
 func (w *writer) report(ctx context.Context, v *view, r plan.Report) error {
-	if w.wasPlanned && !v.Table.IsPlanned {
-		// The cause may be that somebody has deleted the report.
-		w.stored, w.stepAt = nil, time.Time{}
+	switch now := time.Now(); {
+	case v.Table.IsPlanned:
+		w.reportAt = time.Time{}
+	case !now.Before(w.reportAt):
+		// The set waits for a report. It may be this one, if somebody has deleted it.
+		w.stored, w.stepAt, w.reportAt = nil, time.Time{}, now.Add(w.options.TTL)
 	}
-	w.wasPlanned = v.Table.IsPlanned
 	key, encoded := w.decoder.Set.ReportKey(w.options.Name), store.Encode(r)
 	if bytes.Equal(encoded, w.stored) {
 		return nil
@@ -77,12 +79,7 @@ func (w *writer) step(ctx context.Context, v *view, self plan.Self) (isIdle bool
 		// Another worker has run a step since the report.
 		w.stepAt, isDue = time.Time{}, false
 	}
-	switch {
-	case isPlanner || !isListed:
-	case !v.Table.IsPlanned:
-		next := plan.StepMixed(v.Table, v.Wishes, self)
-		return w.commit(ctx, v, next, set.TableWrite(v.TableKeys, next))
-	case !isDue && !plan.NeedsStep(v.Table, self):
+	if !isPlanner && isListed && !isDue && !plan.NeedsStep(v.Table, self) {
 		return true, nil
 	}
 	state, err := w.readState(ctx, isPlanner)
@@ -92,7 +89,7 @@ func (w *writer) step(ctx context.Context, v *view, self plan.Self) (isIdle bool
 	result := plan.Step(set.StateOf(v.TableKeys, state), self, nowMillis())
 	write := set.StepWrite(v.TableKeys, state, result)
 	if !isListed {
-		// An entry without its report would make the set a mixed one.
+		// An entry without its report would stop all planning.
 		write.Ops = append(write.Ops, client.PutOp(set.ReportKey(w.options.Name), store.Encode(self.Report)))
 		w.stored = nil
 	}
@@ -145,9 +142,9 @@ func (w *writer) commit(ctx context.Context, v *view, next plan.Table, write sto
 	return false, nil
 }
 
-// nextStep returns what calls for the next step, apart from a change of the table or the worker. Either may be zero.
-func (w *writer) nextStep() (stateChanged <-chan struct{}, stepAt time.Time) {
-	return w.stateChanged, w.stepAt
+// nextWrite returns what calls for the next step or report, apart from a change of the table or the worker. Each may be zero.
+func (w *writer) nextWrite() (stateChanged <-chan struct{}, stepAt, reportAt time.Time) {
+	return w.stateChanged, w.stepAt, w.reportAt
 }
 
 // close ends the planner's mirror, if there is one.

@@ -87,7 +87,7 @@ func (s *testSet) kill(name string) {
 	c.Close()
 }
 
-// joinOld adds what a worker of release 0.6.0 writes when it joins: a lease, an entry without a report, and a plain head.
+// joinOld adds what release 0.6.0 stored for a worker: a lease, an entry without a report, and a plain head.
 func (s *testSet) joinOld(name string) {
 	lease, err := s.kv.Lock(s.t.Context(), carts.LeaseName(name))
 	s.noError(err)
@@ -452,17 +452,13 @@ func TestPartitionsShowsWhyNothingMoves(t *testing.T) {
 	})
 }
 
-func TestPartitionsInAMixedSet(t *testing.T) {
+func TestPartitionsWithAnUnreportedWorker(t *testing.T) {
 	withTestSet(t, func(t *testing.T, s *testSet) {
 		s.join("a", 0)
 		s.mustRun("partitions move carts 1 a")
 		s.joinOld("old")
-		s.awaitShown("6 open", "6 unreported", "old - 0.6.0 6 - - - -", "1 a no: pins are suspended",
-			"pacing, limits, weights, pins and parking are suspended. Workers of release 0.6.0: old.")
-		s.expect("partitions drain carts old", exitFailed, `cannot drain worker "old": the worker is of release 0.6.0`)
-		s.expect("partitions move carts 1 a", exitFailed, "release 0.6.0")
-		s.mustRun("partitions drain carts a")
-		s.awaitShown("a a:9000 drained 0", "12 unreported")
+		s.awaitShown("12 open", "old - unreported 0 - - - -", "1 a no: no partition moves", "until each unreported worker has")
+		s.expect("partitions move carts 1 a", exitFailed, "until all workers have reported")
 	})
 }
 

@@ -9,9 +9,6 @@ const (
 	trialPauseMax = 8192
 )
 
-// RestAfter returns how many TTLs a worker rests after a number of earlier rests.
-func RestAfter(rests int) int { return doubled(rests, restMax) }
-
 func doubled(times, limit int) int { return min(1<<min(max(times, 0), 30), limit) }
 
 // clock answers a step's questions about time, and notes when an answer would change.

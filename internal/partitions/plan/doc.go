@@ -7,12 +7,11 @@
 //
 // # Safety
 //
-// A partition leaves an entry in one of four ways:
+// A partition leaves an entry in one of three ways:
 //
 //   - The entry's lease has ended.
 //   - The worker has confirmed an [Order]. It does not open the partition again while its table has that order.
 //   - The worker has reported that it leaves, and that it no longer works on the partition.
-//   - The worker of a mixed set runs the step itself, and lists the partition in [Self.Stopped].
 //
 // All other rules, and all times, decide only where and when partitions move.
 //
@@ -25,8 +24,9 @@
 //	served.go     pins, drains and the shares of shares.go move others, in the rounds of pace.go
 //	health.go     workers become ready or failing
 //
-// If a worker has no report, it is of release 0.6.0, and the set is mixed. [StepMixed] then applies instead. Such a worker
-// drops [Head.IsPlanned] when it joins, which cancels all orders.
+// A step needs the reports of all workers. An entry lacks one if somebody has deleted it, or if release 0.6.0 stored the
+// table. The step then drops [Head.IsPlanned], which cancels all orders, and only lets workers join, leave and be removed.
+// Planning begins again once each such entry has a report, or has ended.
 //
 // # Failures
 //

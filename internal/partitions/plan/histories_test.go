@@ -49,23 +49,15 @@ func TestAnyHistoryEndsWell(t *testing.T) {
 		m.outcome = func(*process, int) outcome {
 			return rapid.SampledFrom([]outcome{succeeds, succeeds, succeeds, fails, fails, crashes}).Draw(t, "outcome")
 		}
-		hasOld := rapid.Bool().Draw(t, "hasOld")
 		for range 400 {
 			if len(m.running) < 2 || rapid.IntRange(0, 9).Draw(t, "kind") == 9 {
-				m.disturb(t, hasOld)
+				m.disturb(t)
 			} else {
 				m.proceed(t)
 			}
 		}
 		m.outcome = nil
 		m.start("z")
-		m.pass(2 * restMax)
-		if m.state.Table.IsPlanned == slices.ContainsFunc(m.all(), func(p *process) bool { return p.isOld }) {
-			t.Fatalf("the set must be planned unless it has an old worker: %+v", m.state)
-		}
-		for _, p := range m.all() {
-			p.Report.IsLeaving = p.Report.IsLeaving || p.isOld
-		}
 		m.pass(2 * restMax)
 		for id, trouble := range m.state.History.Troubles {
 			if trouble.IsParked {
@@ -78,15 +70,13 @@ func TestAnyHistoryEndsWell(t *testing.T) {
 }
 
 // disturb starts or stops a worker, or lets an operator or time act.
-func (m *model) disturb(t *rapid.T, hasOld bool) {
+func (m *model) disturb(t *rapid.T) {
 	name := drawName.Draw(t, "worker")
 	p := m.running[name]
-	switch event := rapid.IntRange(0, 8).Draw(t, "event"); {
+	switch event := rapid.IntRange(0, 9).Draw(t, "event"); {
 	case p == nil || event == 0:
 		p = m.start(name)
-		if p.isOld = hasOld && rapid.IntRange(0, 3).Draw(t, "release") == 0; !p.isOld {
-			p.Report.Weight, p.Report.MaxPartitions = rapid.IntRange(1, 3).Draw(t, "weight"), rapid.IntRange(0, 4).Draw(t, "limit")
-		}
+		p.Report.Weight, p.Report.MaxPartitions = rapid.IntRange(1, 3).Draw(t, "weight"), rapid.IntRange(0, 4).Draw(t, "limit")
 	case event == 1:
 		delete(m.running, name)
 	case event == 2:
@@ -99,6 +89,8 @@ func (m *model) disturb(t *rapid.T, hasOld bool) {
 		m.pin(rapid.IntRange(0, m.partitions-1).Draw(t, "partition"), name)
 	case event == 6:
 		m.state.Wishes.Drained = rapid.SliceOfN(drawName, 0, 2).Draw(t, "drained")
+	case event == 7:
+		delete(m.state.Reports, name)
 	default:
 		m.now += Millis(rapid.IntRange(-2, 8).Draw(t, "ttls")) * modelTTL
 	}

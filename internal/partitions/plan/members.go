@@ -12,10 +12,6 @@ type Self struct {
 	// Partitions is the number of partitions for a new set.
 	Partitions int
 	TTL        Millis
-	// Stopped lists the partitions of Duties.Surplus that are closed.
-	Stopped []int
-	// IsResting is true if the worker wants no share of a mixed set, because it cannot open anything.
-	IsResting bool
 }
 
 // NeedsStep reports whether a worker should not wait for the planner: to join, to leave, or to remove a dead worker.
@@ -41,7 +37,6 @@ func (t Table) withMember(self Self) Table {
 		t.Lost = withLatest(t.Lost, e.Lease, lostMax)
 		*e = Entry{Name: self.Name, Address: self.Address, Lease: self.Report.Lease, Rank: e.Rank, Partitions: e.Partitions}
 	}
-	e.release(self.Stopped)
 	t.followLeave(self.Report)
 	return t
 }

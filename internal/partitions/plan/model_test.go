@@ -57,8 +57,6 @@ const (
 
 type process struct {
 	Self
-	// isOld is true for a worker of release 0.6.0.
-	isOld bool
 	// version is that of the table which the process has last seen.
 	version  uint64
 	holdings map[int]holding
@@ -98,11 +96,7 @@ func (m *model) loseLease(p *process) {
 	clear(p.holdings)
 }
 
-func (m *model) view(p *process) Table {
-	t := m.tables[p.version]
-	t.IsPlanned = t.IsPlanned && !p.isOld
-	return t
-}
+func (m *model) view(p *process) Table { return m.tables[p.version] }
 
 // obey lets a process open and close partitions as its view says.
 func (m *model) obey(p *process) {
@@ -132,7 +126,6 @@ func (m *model) obey(p *process) {
 			r.Closed = append(r.Closed, o)
 		}
 	}
-	p.Stopped = without(duties.Surplus, slices.Collect(maps.Keys(p.holdings)))
 	if r.IsLeaving {
 		r.Working = p.with(isClosing)
 	}
@@ -154,7 +147,7 @@ func (p *process) with(h holding) (ids []int) {
 
 func (m *model) report(p *process) {
 	m.obey(p)
-	if _, isListed := m.view(p).Find(p.Report.Lease); isListed && !p.isOld {
+	if _, isListed := m.view(p).Find(p.Report.Lease); isListed {
 		m.state.Reports[p.Name] = p.Report
 	}
 }
@@ -202,10 +195,6 @@ func (m *model) step(p *process, seesLatestReports bool) {
 	case p.Report.IsLeaving && !isListed:
 		delete(m.running, p.Name)
 	case p.version != m.state.Version:
-	case p.isOld:
-		m.stepOld(p)
-	case !t.IsPlanned && isListed && !t.IsPlanner(p.Report.Lease):
-		m.write(StepMixed(t, m.state.Wishes, p.Self))
 	default:
 		s := m.state
 		if !seesLatestReports {
@@ -224,24 +213,6 @@ func (m *model) step(p *process, seesLatestReports bool) {
 			m.state.History, m.laggingReports = r.History, maps.Clone(m.state.Reports)
 		}
 		m.write(r.Table)
-	}
-}
-
-// stepOld writes as release 0.6.0 does. It drops the fields that it does not know from the head and from changed entries.
-func (m *model) stepOld(p *process) {
-	known := func(e Entry) Entry {
-		return Entry{Name: e.Name, Address: e.Address, Lease: e.Lease, Rank: e.Rank, Leaving: e.Leaving, Partitions: e.Partitions}
-	}
-	stored := m.state.Table
-	next := stored.withMember(p.Self).filled()
-	hasChanged := len(next.Workers) != len(stored.Workers)
-	for i, e := range next.Workers {
-		if old, _ := stored.Find(e.Lease); !known(old).Equal(known(e)) {
-			next.Workers[i], hasChanged = known(e), true
-		}
-	}
-	if next.Head = (Head{Partitions: next.Partitions}); hasChanged {
-		m.write(next)
 	}
 }
 

@@ -34,7 +34,7 @@ func (p *planner) shares(takes func(*worker) bool) map[*worker]int {
 		case !w.stays():
 			spare += w.load
 		case takes(w):
-			// A set that was mixed may have given the worker more than its limit.
+			// A table that was not planned may have given the worker more than its limit.
 			s := &share{worker: w, sizeMin: pinned[w], sizeMax: max(0, w.load+w.room()+len(w.Orders))}
 			s.size = min(w.load, s.sizeMax)
 			takers, spare = append(takers, s), spare+w.load-s.size

@@ -18,7 +18,7 @@ type State struct {
 	History History
 }
 
-// ReportOf returns the report that belongs to an entry. A worker of release 0.6.0 has none.
+// ReportOf returns the report that belongs to an entry. It returns false if there is none.
 func (s State) ReportOf(e Entry) (Report, bool) {
 	if r := s.Reports[e.Name]; r.Lease == e.Lease {
 		return r, true

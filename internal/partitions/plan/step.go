@@ -21,7 +21,9 @@ func Step(s State, self Self, now Millis) Result {
 	s.Reports = maps.Collect(maps.All(s.Reports))
 	s.Reports[self.Name] = self.Report
 	if slices.ContainsFunc(table.Workers, func(e Entry) bool { return s.Reports[e.Name].Lease != e.Lease }) {
-		return Result{Table: StepMixed(s.Table, s.Wishes, self), History: s.History}
+		waiting := s.Table.withMember(self)
+		waiting.IsPlanned = false
+		return Result{Table: waiting, History: s.History}
 	}
 	if !table.IsPlanned {
 		table.beginPlanning()
@@ -46,7 +48,7 @@ func Step(s State, self Self, now Millis) Result {
 	return Result{Table: table, History: p.history, Wake: p.wake}
 }
 
-// beginPlanning erases what an earlier planner or a mixed set has left in the entries. Their workers may have opened the
+// beginPlanning erases what an unplanned table has in the entries. Their workers may have opened the
 // partitions of old orders again.
 func (t *Table) beginPlanning() {
 	t.IsPlanned = true

@@ -57,6 +57,26 @@ func TestSharesFollowWeightsAndLimits(t *testing.T) {
 	}
 }
 
+// Release 0.6.0 stored entries without reports, and a head that has only the number of partitions.
+func TestWorkersTakeOverATableWithoutReports(t *testing.T) {
+	m := newModel(t, 6)
+	m.write(Table{Head: Head{Partitions: 6}, Workers: []Entry{
+		{Name: "a", Lease: 101, Rank: 1, Partitions: []int{0, 1}},
+		{Name: "leaving", Lease: 102, Rank: 2, Leaving: true, Partitions: []int{2}},
+		{Name: "gone", Lease: 103, Rank: 3, Partitions: []int{3, 4}},
+	}})
+	a := m.start("a")
+	before := m.owners()
+	m.write(Step(m.state, a.Self, m.now).Table)
+	if m.state.Table.IsPlanned || !slices.Equal(m.owners(), before) || m.entry("a").Lease != a.Report.Lease {
+		t.Fatalf("the table is %+v, want that a joins, and nothing moves until the other leases have ended", m.state.Table)
+	}
+	m.start("b")
+	m.settle()
+	wantShares(t, m, 3, 3)
+	m.checkAtRest()
+}
+
 func TestMovesStopIfNothingCanBeOpened(t *testing.T) {
 	m := settled(t, "a", "b", "c", "d")
 	m.now += windowLife * modelTTL

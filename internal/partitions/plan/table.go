@@ -14,11 +14,11 @@ func MillisOf(d time.Duration) Millis { return Millis((d + time.Millisecond - 1)
 // Duration converts a duration.
 func (m Millis) Duration() time.Duration { return time.Duration(m) * time.Millisecond }
 
-// Head is what a table says about the whole set. A worker of release 0.6.0 keeps only Partitions when it writes.
+// Head is what a table says about the whole set. Release 0.6.0 stored only Partitions.
 type Head struct {
 	// Partitions is the number of partitions, or 0 if no worker has ever joined.
 	Partitions int `json:"partitions"`
-	// IsPlanned is true if all workers report. Otherwise the set is mixed, and orders and parked partitions do not count.
+	// IsPlanned is true if all workers report. Otherwise no partition moves, and orders and parked partitions do not count.
 	IsPlanned bool `json:"planned,omitempty"`
 	// LongestLoad is about the longest time that a worker has needed to open a partition, or 0 if that is unknown.
 	LongestLoad Millis `json:"longestLoadMs,omitempty"`
@@ -46,7 +46,8 @@ type Entry struct {
 	// Partitions is in the order in which the worker got them.
 	Partitions []int `json:"partitions"`
 
-	// Aside is true if the worker stays in a mixed set, and has set Leaving only to get no share.
+	// Aside is true if the worker stays, and has set Leaving only to get no share. Only releases 0.7.0 and 0.8.0 store it,
+	// in a table that is not planned.
 	Aside bool `json:"aside,omitempty"`
 	// Orders lists the partitions that the worker must close. They are its own until it confirms that.
 	Orders []Order `json:"orders,omitempty"`
@@ -122,8 +123,6 @@ type Duties struct {
 	Kept []int
 	// Orders must be confirmed in the worker's report, each as soon as its partition is closed.
 	Orders []Order
-	// Surplus lists the partitions that a worker of a mixed set removes from its entry itself, with Self.Stopped.
-	Surplus []int
 }
 
 // DutiesOf returns the duties of the worker with a lease.
@@ -134,8 +133,7 @@ func (t Table) DutiesOf(lease uint64, isLeaving bool) Duties {
 	}
 	e := t.Workers[i]
 	if !t.IsPlanned {
-		n := min(len(e.Partitions), t.equalShares()[i])
-		return Duties{Kept: e.Partitions[:n], Surplus: e.Partitions[n:]}
+		return Duties{Kept: e.Partitions}
 	}
 	closed := slices.Clone(e.Parked)
 	for _, o := range e.Orders {

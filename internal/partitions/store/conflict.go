@@ -16,7 +16,7 @@ import (
 const LeaseReadsMax = 32
 
 // ConflictError means that the entries of a table can be decoded, but give a partition to two workers, or name one that the
-// set lacks. That happens if an old entry returns, as it did in a restore with release 0.7.0. It matches client.ErrInvalid.
+// set lacks. That happens if an old entry returns. It matches client.ErrInvalid.
 type ConflictError struct {
 	set Set
 	// Key is that of an entry with such a partition.

@@ -56,8 +56,8 @@ func (s Set) StateOf(table TableKeys, state StateKeys) plan.State {
 	}
 }
 
-// StepWrite returns the write that stores the result of a step. It also deletes the reports of workers that a worker of
-// release 0.6.0 has removed.
+// StepWrite returns the write that stores the result of a step. It also deletes the reports of workers whose entries
+// are gone.
 func (s Set) StepWrite(table TableKeys, state StateKeys, r plan.Result) Write {
 	w := s.TableWrite(table, r.Table)
 	for name := range state.Reports {

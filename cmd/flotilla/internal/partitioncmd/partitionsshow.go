@@ -152,7 +152,7 @@ func setWorkerRow(w partitions.Worker) []any {
 		}
 		state += " until " + w.RestsUntil.Format("15:04:05Z07:00")
 	}
-	if !w.IsOld {
+	if !w.LacksReport {
 		open, weight = fmt.Sprint(w.Open), fmt.Sprint(w.Weight)
 	}
 	if w.Limit > 0 {
@@ -196,19 +196,8 @@ func effectText(obstacle string) string {
 
 // setNotes returns a line for each condition that applies to the whole set.
 func setNotes(s partitions.Status) (notes []string) {
-	if s.IsMixed {
-		var old []string
-		for _, w := range s.Workers {
-			if w.IsOld {
-				old = append(old, report.Printable(w.Name))
-			}
-		}
-		const namesMax = 5
-		if len(old) > namesMax {
-			old = append(old[:namesMax], fmt.Sprintf("%d more", len(old)-namesMax))
-		}
-		notes = append(notes, fmt.Sprintf("The set is mixed: pacing, limits, weights, pins and parking are suspended. Workers of release 0.6.0: %s.",
-			cmp.Or(cli.JoinWords(old, "and"), "none any more")))
+	if s.AwaitsReports {
+		notes = append(notes, "No partition moves until each unreported worker has reported or ended.")
 	}
 	// The workers of a bad release all fail in the same way, so one is enough.
 	if i := slices.IndexFunc(s.Workers, func(w partitions.Worker) bool { return w.LastFailure != "" && w.State != "ready" }); i >= 0 {

@@ -87,7 +87,7 @@ func (s *Set) read(ctx context.Context, isSelected func(name string) bool) (*vie
 	return v, s.checkLeases(ctx, v, isSelected)
 }
 
-// explain returns an error that says how to repair a table. It is needed for workers up to release 0.7.0, and if the
+// explain returns an error that says how to repair a table. It is needed if no worker is running, or if the
 // conflicting workers are all alive.
 func (s *Set) explain(ctx context.Context, conflict *store.ConflictError) error {
 	_, keys, err := conflict.Repair(ctx, s.client)

@@ -13,8 +13,8 @@ import (
 type Status struct {
 	Set    string `json:"set"`
 	Counts Counts `json:"counts"`
-	// IsMixed is true if the set has workers of release 0.6.0. Pacing, limits, weights, pins and parking are then suspended.
-	IsMixed bool `json:"mixed"`
+	// AwaitsReports is true if no partition moves, because some worker has no report.
+	AwaitsReports bool `json:"mixed"`
 	// Workers is sorted by name, Partitions and Pins by partition, and Drains by age.
 	Workers    []Worker    `json:"workers"`
 	Partitions []Partition `json:"partitions"`
@@ -56,7 +56,7 @@ const (
 	Parked PartitionState = "parked"
 	// Ownerless means that no running worker owns the partition.
 	Ownerless PartitionState = "ownerless"
-	// Unreported means that the owner is of release 0.6.0, which does not say what it has opened.
+	// Unreported means that the owner has no report, so it is unknown what it has opened.
 	Unreported PartitionState = "unreported"
 )
 
@@ -76,17 +76,17 @@ func (p Partition) NeedsAttention() bool {
 	return p.State == Failed || p.State == Parked || p.State == Ownerless
 }
 
-// Worker describes a worker. One of release 0.6.0 reports nothing, so its fields from Open on are zero.
+// Worker describes a worker. If it has no report, its fields from Open on are zero.
 type Worker struct {
 	Name    string `json:"name"`
 	Address string `json:"address"`
-	// State is "ready", "starting", "failing", "resting", "draining", "drained", "leaving", "0.6.0" or "lease ended".
+	// State is "ready", "starting", "failing", "resting", "draining", "drained", "leaving", "unreported" or "lease ended".
 	State string `json:"state"`
-	// IsOld is true if the worker is of release 0.6.0.
-	IsOld  bool `json:"old"`
-	Owned  int  `json:"owned"`
-	Open   int  `json:"open"`
-	Weight int  `json:"weight"`
+	// LacksReport is true if the set waits for the worker's report.
+	LacksReport bool `json:"old"`
+	Owned       int  `json:"owned"`
+	Open        int  `json:"open"`
+	Weight      int  `json:"weight"`
 	// Limit is 0 if the worker may own any number of partitions.
 	Limit int `json:"limit"`
 	// LongestLoadMs is 0 if the worker has opened nothing.
@@ -116,7 +116,7 @@ type Pin struct {
 
 func (v *view) status() Status {
 	s := Status{
-		Set: string(v.set), IsMixed: !v.Table.IsPlanned && len(v.workers) > 0, Workers: []Worker{}, Drains: []Drain{}, Pins: []Pin{},
+		Set: string(v.set), AwaitsReports: !v.Table.IsPlanned && len(v.workers) > 0, Workers: []Worker{}, Drains: []Drain{}, Pins: []Pin{},
 		NewcomersWaitUntil: v.endOf(v.history.Newcomers), BrakedUntil: v.brakedUntil(),
 	}
 	counts, openAt := make(map[PartitionState]int), make(map[string]int)
@@ -134,7 +134,7 @@ func (v *view) status() Status {
 	for _, name := range slices.Sorted(maps.Keys(v.byName)) {
 		w := v.byName[name]
 		s.Workers = append(s.Workers, Worker{
-			Name: name, Address: w.Address, State: w.state(), IsOld: w.isOld, Owned: len(w.Partitions), Open: openAt[name],
+			Name: name, Address: w.Address, State: w.state(), LacksReport: w.lacksReport, Owned: len(w.Partitions), Open: openAt[name],
 			Weight: w.report.Weight, Limit: w.report.MaxPartitions, LongestLoadMs: int64(w.report.LongestLoad), RestsUntil: w.restsUntil,
 			LastFailure: w.report.LastFailure,
 		})
@@ -162,8 +162,8 @@ func (w *worker) state() string {
 		return "lease ended"
 	case w.isLeaving():
 		return "leaving"
-	case w.isOld:
-		return "0.6.0"
+	case w.lacksReport:
+		return "unreported"
 	case w.isDraining && w.held > 0:
 		return "draining"
 	case w.isDraining:
@@ -194,7 +194,7 @@ func (v *view) describePartition(id int) Partition {
 		p.State = Moving
 	case s.isParked:
 		p.State, p.Detail = Parked, `workers have died while they loaded it; "flotilla partitions move" tries again`
-	case s.owner.isOld:
+	case s.owner.lacksReport:
 		p.State = Unreported
 	case s.hasFailed:
 		p.State, p.Detail = Failed, failureText(s.owner.report, id)
@@ -206,10 +206,12 @@ func (v *view) describePartition(id int) Partition {
 
 func (v *view) whyOwnerless(id int) string {
 	isRunning := func(w *worker) bool { return !w.isDead && !w.isLeaving() }
-	hasRoom := func(w *worker) bool { return isRunning(w) && (w.hasRoomFor(1) || !v.Table.IsPlanned) }
+	hasRoom := func(w *worker) bool { return isRunning(w) && w.hasRoomFor(1) }
 	switch trouble := v.history.Troubles[id]; {
 	case !slices.ContainsFunc(v.workers, isRunning):
 		return "no worker is running"
+	case !v.Table.IsPlanned:
+		return reasonUnplanned
 	case !slices.ContainsFunc(v.workers, hasRoom):
 		return "all workers are full (MaxPartitions)"
 	case trouble.Deaths > 0:

@@ -17,7 +17,7 @@ import (
 type view struct {
 	store.TableKeys
 	set store.Set
-	// history is empty in a mixed set, where it does not count.
+	// history is empty unless the table is planned.
 	history plan.History
 	now     time.Time
 	workers []*worker
@@ -31,8 +31,8 @@ type worker struct {
 	plan.Entry
 	// report is zero if the worker has none.
 	report plan.Report
-	// isOld is true for a worker of release 0.6.0, and isDead if the lease has ended.
-	isOld, isDead bool
+	// lacksReport is true if the set waits for this worker's report, and isDead if the lease has ended.
+	lacksReport, isDead bool
 	// isDraining is true if an operator or the worker's program has asked for a drain.
 	isDraining bool
 	// held counts the partitions that the worker owns or is about to get.
@@ -66,7 +66,7 @@ func newView(set store.Set, table store.TableKeys, state store.StateKeys, now ti
 	}
 	for _, e := range v.Table.Workers {
 		report, hasReport := set.StateOf(table, state).ReportOf(e)
-		v.addWorker(&worker{Entry: e, report: report, isOld: !hasReport && !v.Table.IsPlanned})
+		v.addWorker(&worker{Entry: e, report: report, lacksReport: !hasReport && !v.Table.IsPlanned})
 	}
 	for _, w := range v.workers {
 		v.fillSlots(w)
@@ -75,7 +75,7 @@ func newView(set store.Set, table store.TableKeys, state store.StateKeys, now ti
 }
 
 func (v *view) addWorker(w *worker) {
-	w.isDraining = !w.isOld && (w.report.Draining || slices.Contains(v.Wishes.Drained, w.Name))
+	w.isDraining = w.report.Draining || slices.Contains(v.Wishes.Drained, w.Name)
 	rest, hasRest := v.history.Rests[w.report.Process]
 	w.restsUntil = v.endOf(rest.Wait)
 	if w.report.Loads == 0 && !hasRest {
@@ -99,12 +99,10 @@ func (v *view) fillSlots(w *worker) {
 	}
 	mark(w.report.Open, func(s *slot) { s.isOpen = true })
 	mark(w.report.Failed, func(s *slot) { s.hasFailed = true })
-	duties := v.Table.DutiesOf(w.Lease, false /* isLeaving */)
 	if w.isLeaving() {
-		duties.Surplus = w.Partitions
+		mark(w.Partitions, func(s *slot) { s.isMoving = true })
 	}
-	mark(duties.Surplus, func(s *slot) { s.isMoving = true })
-	for _, o := range duties.Orders {
+	for _, o := range v.Table.DutiesOf(w.Lease, false /* isLeaving */).Orders {
 		mark([]int{o.Partition}, func(s *slot) {
 			if s.isMoving, s.receiver = true, v.byName[o.To]; s.receiver != nil {
 				s.receiver.held++
@@ -159,7 +157,7 @@ func (v *view) lackOfRoom(w *worker) string {
 	for _, other := range v.workers {
 		switch limit := other.report.MaxPartitions; {
 		case other == w || !other.stays():
-		case limit <= 0 || !v.Table.IsPlanned:
+		case limit <= 0:
 			return ""
 		default:
 			room += min(limit, len(v.slots))
@@ -176,27 +174,26 @@ func (v *view) lackOfRoom(w *worker) string {
 
 // These say why a wish has no effect.
 const (
-	reasonGone  = "the worker is not in the set"
-	reasonDead  = "the worker's lease has ended"
-	reasonOld   = "the worker is of release 0.6.0, which ignores drains"
-	reasonMixed = "pins are suspended while the set has workers of release 0.6.0"
+	reasonGone      = "the worker is not in the set"
+	reasonDead      = "the worker's lease has ended"
+	reasonUnplanned = "no partition moves until all workers have reported"
 )
 
 // drainObstacle says why the drain of a worker has no effect at present, or returns "". w may be nil.
 func (v *view) drainObstacle(w *worker) string {
 	canTake := func(other *worker) bool {
 		return other.stays() && other.Health != plan.Failing && other.restsUntil.IsZero() && other.waitsUntil.IsZero() &&
-			(other.hasRoomFor(1) || !v.Table.IsPlanned || other.held > len(other.Partitions))
+			(other.hasRoomFor(1) || other.held > len(other.Partitions))
 	}
 	switch {
 	case w == nil:
 		return reasonGone
 	case w.isDead:
 		return reasonDead
-	case w.isOld:
-		return reasonOld
 	case w.held == 0:
 		return ""
+	case !v.Table.IsPlanned:
+		return reasonUnplanned
 	case !slices.ContainsFunc(v.workers, canTake):
 		return cmp.Or(v.lackOfRoom(w), "the workers that have room are failing, resting or waiting")
 	case !v.brakedUntil().IsZero():
@@ -211,7 +208,7 @@ func (v *view) pinRefusal(id int, w *worker) string {
 	case !v.has(id):
 		return "the set has no such partition"
 	case !v.Table.IsPlanned:
-		return reasonMixed
+		return reasonUnplanned
 	case w == nil:
 		return reasonGone
 	case w.isDead:

@@ -74,8 +74,6 @@ func (s *Set) Drain(ctx context.Context, name string) (Order, error) {
 func (v *view) addDrain(wishes *plan.Wishes, name string) (message string, _ error) {
 	w, message := v.byName[name], fmt.Sprintf("worker %q is being drained", name)
 	switch {
-	case w != nil && w.isOld:
-		return "", fmt.Errorf("cannot drain worker %q: %s; stop it instead", name, reasonOld)
 	case slices.Contains(wishes.Drained, name):
 		return fmt.Sprintf("worker %q is already being drained", name), nil
 	case w == nil:
