@@ -42,7 +42,8 @@ func Status(code codes.Code, message string, detail *flotillav1.RefusalDetail) e
 	return detailed.Err()
 }
 
-// OfResponse returns the kind of a response of the KV service, given two of its fields.
+// OfResponse returns the kind of a response of the KV service, given two of its fields. A refusal that a group has
+// recorded for retries, or that one group passes on from another, may have only its message.
 func OfResponse(detail *flotillav1.RefusalDetail, message string) Kind {
 	switch {
 	case detail != nil:
@@ -78,19 +79,8 @@ func ofStatus(s *status.Status) Kind {
 			return detail.Kind
 		}
 	}
-	switch message := s.Message(); {
-	case s.Code() == codes.PermissionDenied:
+	if s.Code() == codes.PermissionDenied {
 		return Denied
-	case storedtext.IsDamaged(message):
-		return Damaged
-	case storedtext.IsNotInitialised(message):
-		return NotInitialised
-	case storedtext.IsNotJoined(message):
-		return NotJoined
-	case storedtext.IsNodeRemoved(message) && s.Code() == codes.FailedPrecondition:
-		return NodeRemoved
-	case storedtext.IsShardNotLost(message):
-		return ShardNotLost
 	}
 	return Other
 }

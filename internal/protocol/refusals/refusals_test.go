@@ -29,15 +29,12 @@ func TestOnlyAResponseWithoutAKindIsReadByItsWords(t *testing.T) {
 func TestAnErrorKeepsItsKind(t *testing.T) {
 	const removed = "this node was removed from the cluster"
 	for err, want := range map[error]Kind{
-		Status(codes.Unavailable, "new words \xff", Detail(Damaged)):              Damaged,
-		Status(codes.FailedPrecondition, removed, Detail(Other)):                  Other,
-		status.Error(codes.PermissionDenied, "new words"):                         Denied,
-		status.Error(codes.Unavailable, "data is damaged: it cannot be read"):     Damaged,
-		status.Error(codes.FailedPrecondition, "shard 3 is not known to be lost"): ShardNotLost,
-		status.Error(codes.FailedPrecondition, removed):                           NodeRemoved,
-		status.Error(codes.InvalidArgument, removed):                              Other,
-		status.Error(codes.FailedPrecondition, "it belongs to "+removed):          Other,
-		errors.New("data is damaged: .csv: no such file"):                         Other,
+		Status(codes.Unavailable, "new words \xff", Detail(Damaged)):       Damaged,
+		Status(codes.FailedPrecondition, removed, Detail(Other)):           Other,
+		status.Error(codes.PermissionDenied, "new words"):                  Denied,
+		Status(codes.FailedPrecondition, "new words", Detail(NodeRemoved)): NodeRemoved,
+		status.Error(codes.FailedPrecondition, removed):                    Other,
+		errors.New("data is damaged: .csv: no such file"):                  Other,
 	} {
 		for _, form := range []error{err, fmt.Errorf("n1: %w", err), fmt.Errorf("n1: %w", Plain(err))} {
 			if got := Of(form); got != want {

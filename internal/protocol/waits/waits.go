@@ -1,6 +1,7 @@
 // Package waits builds and reads the lists of what a node or a cluster waits for.
 //
-// A message has each list twice: as flotillav1.Wait, and as the lines of text that releases up to 0.6.0 send and read.
+// A message has each list twice: as flotillav1.Wait, and as lines of text. Some lists, such as the planner's warnings, exist
+// only as text.
 package waits
 
 import (

@@ -37,8 +37,7 @@
 //     for any leases that the previous process granted.
 //
 // So a message is never skipped for a subscription that was confirmed before it was published, even if a node is paused
-// or partitioned. This relies on monotonic clocks whose rates differ by less than an eighth. Nodes of release 0.3.0
-// neither report nor request interests, so they receive and send all messages.
+// or partitioned. This relies on monotonic clocks whose rates differ by less than an eighth.
 //
 // # If a node does not respond
 //

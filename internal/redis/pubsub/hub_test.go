@@ -230,32 +230,6 @@ func TestADeafNode(t *testing.T) {
 	})
 }
 
-// TestAnOldRelease checks that a node without the PubSub service is skipped until it is upgraded.
-func TestAnOldRelease(t *testing.T) {
-	loopback.Virtual(t, func(t *testing.T) {
-		w := newWorld(t, 2)
-		local, remote := w.nodes[0], w.nodes[1]
-		remote.stop()
-		w.start(remote, func(*grpc.Server) {})
-		for range 20 {
-			local.publish(Channels, "c", "x")
-			time.Sleep(10 * time.Millisecond)
-		}
-		if missed := local.Broadcast("topic", nil); missed != 2 {
-			t.Errorf("%d nodes have missed a broadcast, want 2, because neither has a handler for the topic", missed)
-		}
-		if dropped := local.Stats().Dropped; dropped != 0 {
-			t.Errorf("%d messages count as dropped", dropped)
-		}
-		remote.stop()
-		w.start(remote, nil)
-		box := new(mailbox)
-		remote.Subscribe(Channels, "c", box)
-		local.publish(Channels, "c", "new")
-		wait.For(t, "the new release gets the message", func() bool { return slices.Contains(box.take(), "c=new") })
-	})
-}
-
 // TestPrograms checks that the messages of programs (transactions and scripts) arrive in commit order, and before the
 // programs complete.
 func TestPrograms(t *testing.T) {

@@ -47,8 +47,6 @@ func TestAPatternsInterestCoversEveryMatchingChannel(t *testing.T) {
 // tap intercepts the Publish streams to a node.
 type tap struct {
 	service
-	// isOldRelease hides the lease requests, so that each side treats the other as a node of release 0.3.0.
-	isOldRelease bool
 	// delay is added to each reply.
 	delay time.Duration
 	// dropReplies drops all replies.
@@ -68,7 +66,6 @@ func (t *tap) Publish(stream flotillav1.PubSub_PublishServer) error {
 func (s tappedStream) Recv() (*flotillav1.PublishBatch, error) {
 	batch, err := s.PubSub_PublishServer.Recv()
 	if err == nil {
-		batch.Ask = batch.Ask && !s.isOldRelease
 		s.batches.Add(1)
 		s.messages.Add(int64(len(batch.Messages)))
 	}
@@ -98,15 +95,13 @@ func TestMessagesGoOnlyToNodesWithSubscribers(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 3)
 		local, remote := w.nodes[0], w.nodes[1]
-		remoteTap, oldReleaseTap := w.restartWithTap(remote, new(tap)), w.restartWithTap(w.nodes[2], &tap{isOldRelease: true})
+		remoteTap := w.restartWithTap(remote, new(tap))
 		box := new(mailbox)
 		remote.Subscribe(Channels, "news", box)
 		remote.Subscribe(ShardChannels, "orders", box)
 		remote.Subscribe(Patterns, "user:7:*", box)
-		published := int64(0)
 		publish := func(space Space, channel string, want int) {
 			t.Helper()
-			published++
 			before := remoteTap.messages.Load()
 			receivers := local.publish(space, channel, "x")
 			if sent := remoteTap.messages.Load() - before; receivers != want || sent != int64(want) {
@@ -139,8 +134,8 @@ func TestMessagesGoOnlyToNodesWithSubscribers(t *testing.T) {
 		if remoteTap.batches.Load() > before+1 {
 			t.Error("an idle node renews its lease")
 		}
-		if got := oldReleaseTap.messages.Load(); got != published || local.Stats().Dropped != 0 {
-			t.Errorf("an old node has got %d messages of %d: %+v", got, published, local.Stats())
+		if local.Stats().Dropped != 0 {
+			t.Errorf("messages were dropped: %+v", local.Stats())
 		}
 	})
 }

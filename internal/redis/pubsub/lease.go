@@ -11,7 +11,7 @@ import (
 const renewBefore = leaseTime / 4
 
 // lease is this node's copy of another node's interest, as received on the current stream. The zero value allows all
-// messages. A node of release 0.3.0 never reports an interest, so its lease keeps allowing all messages.
+// messages.
 type lease struct {
 	interest *interest
 	// expiry is when the lease expires. Messages that are published before then may be skipped if they do not match the

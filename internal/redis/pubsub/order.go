@@ -76,9 +76,6 @@ func (t *transit) local(sendersTime int64) int64 { return sendersTime + min(t.le
 
 // arrival describes message i of the batch that was observed last.
 func (t *transit) arrival(batch *flotillav1.PublishBatch, i int) arrival {
-	if isOldRelease := batch.SentAt == 0; isOldRelease {
-		return arrival{sender: t.sender, publishedAt: t.arrivedAt}
-	}
 	return arrival{
 		sender:      t.sender,
 		publishedAt: t.local(batch.Messages[i].PublishedAt),

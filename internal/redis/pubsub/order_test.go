@@ -132,18 +132,6 @@ func dropsOf(journeys []journey, skew time.Duration) (dropped []bool) {
 	return dropped
 }
 
-func TestMessagesOfAnOldReleaseAreNeverLate(t *testing.T) {
-	batch := &flotillav1.PublishBatch{Messages: []*flotillav1.Publication{{}}}
-	stream := transit{sender: 1}
-	now := time.Now()
-	for _, at := range []time.Time{now, now.Add(time.Minute)} {
-		stream.observe(batch, at.UnixNano())
-		if got, want := stream.arrival(batch, 0), (arrival{sender: 1, publishedAt: at.UnixNano()}); got != want {
-			t.Errorf("got %+v, want %+v", got, want)
-		}
-	}
-}
-
 func TestAMessageAfterALongPauseWaitsForARoundTrip(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 2)

@@ -44,8 +44,6 @@ type peer struct {
 	silent bool
 	// queriesPausedUntil is when queries to the node resume after a timeout.
 	queriesPausedUntil time.Time
-	// unsupported is true if the node's release does not have the PubSub service.
-	unsupported bool
 	// closed is true once the peer's goroutine has stopped.
 	closed bool
 	// progressTimer calls checkProgress. It is armed while messages are queued and the node is not silent.
@@ -170,9 +168,7 @@ func (p *peer) removeUnwanted() (waiting []*tally) {
 
 // drop discards queue[from:to] without an acknowledgement. No publisher may be waiting for these entries.
 func (p *peer) drop(from, to int) {
-	if !p.unsupported {
-		p.hub.dropped.Add(uint64(to - from))
-	}
+	p.hub.dropped.Add(uint64(to - from))
 	p.remove(from, to)
 }
 

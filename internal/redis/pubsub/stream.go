@@ -6,8 +6,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
@@ -18,8 +16,6 @@ const (
 	openTimeout = 2 * time.Second
 	// openPause is the delay between attempts to open a stream.
 	openPause = 50 * time.Millisecond
-	// openPauseUnsupported replaces openPause if the node's release does not have the service.
-	openPauseUnsupported = time.Second
 
 	// batchBytesMax limits the size of a batch. A larger message is sent by itself.
 	batchBytesMax = 256 << 10
@@ -34,12 +30,9 @@ var (
 // find out when it is responsive again.
 func (p *peer) run(ctx context.Context) {
 	for p.wait(ctx) {
-		err := p.exchange(ctx)
-		pause := openPause
-		if p.handleFailure(err) {
-			pause = openPauseUnsupported
-		}
-		_ = tick.Sleep(ctx, pause)
+		_ = p.exchange(ctx) // All failures have the same remedy.
+		p.handleFailure()
+		_ = tick.Sleep(ctx, openPause)
 		// Refresh the peers, which stops this one if its node has been removed.
 		p.hub.peers()
 	}
@@ -142,8 +135,7 @@ func (p *peer) nextBatch() *flotillav1.PublishBatch {
 	now := time.Now()
 	batch := &flotillav1.PublishBatch{SentAt: p.hub.clock.at(now), AwaitedUntil: p.hub.clock.at(p.lastProgress.Add(responseTimeout))}
 	p.expire(now)
-	// A node of release 0.3.0 has no interest, and would not respond to a batch without messages.
-	needsRoundTrip := p.lease.interest != nil && now.Sub(p.lastResponse) > offsetWindow
+	needsRoundTrip := now.Sub(p.lastResponse) > offsetWindow
 	for size := 0; p.inFlight < len(p.queue); p.inFlight++ {
 		e := &p.queue[p.inFlight]
 		if needsRoundTrip || !p.lease.allows(e.message) {
@@ -202,7 +194,6 @@ func (p *peer) handleResponse(r *flotillav1.PublishReply) bool {
 	p.lastProgress = p.lastResponse
 	if p.silent {
 		p.silent = false
-		p.unsupported = false
 		p.progressTimer.Reset(responseTimeout)
 	}
 	p.mu.Unlock()
@@ -216,26 +207,20 @@ func (p *peer) handleResponse(r *flotillav1.PublishReply) bool {
 }
 
 // handleFailure cleans up after a stream has failed. It drops the messages in flight, because resending could deliver
-// them twice. It returns true if the node's release does not have the service.
-func (p *peer) handleFailure(err error) (isOldRelease bool) {
-	isOldRelease = status.Code(err) == codes.Unimplemented
+// them twice.
+func (p *peer) handleFailure() {
 	p.mu.Lock()
-	p.unsupported = isOldRelease
 	p.lease = lease{}
 	var waiting []*tally
 	if len(p.queue) > 0 {
 		waiting = p.markSilent()
 	}
 	dropCount := p.inFlight
-	if isOldRelease {
-		dropCount = len(p.queue)
-	}
 	p.inFlight = 0
 	p.drop(0, dropCount)
 	p.expire(time.Now())
 	p.mu.Unlock()
 	reportNoReceivers(waiting)
-	return isOldRelease
 }
 
 // close drops the queue, and releases all waiting publishers.
