@@ -9,7 +9,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // Clear deletes all keys that Prefix, Range and InShard select. It is atomic within a shard, but not over several shards.
@@ -22,8 +21,8 @@ import (
 // It returns how many of these keys existed just before the deletion. The number is 0 if the user may not read them, or
 // if counting them takes more than half of the call's time.
 //
-// From feature level 6 on, a Clear of a prefix or a range writes only to the shards that have such keys, if the user may
-// read them all. Watchers get no EventClear from the other shards, and receipts of ONCE stay there until they expire.
+// A Clear of a prefix or a range writes only to the shards that have such keys, if the user may read
+// them all. Watchers get no EventClear from the other shards, and receipts of ONCE stay there until they expire.
 //
 // The cluster records each Clear with its user, and with a time for restoring the keys: see flotilla events --people.
 func (c *Client) Clear(ctx context.Context, options ...ScanOption) (uint64, error) {
@@ -77,7 +76,7 @@ func (s *scanSpec) problemForClear() string {
 // them from the sweep. In such a shard the clear takes effect at the time of the count, when it has nothing to delete.
 func (s *sweep) countForClear(ctx context.Context) uint64 {
 	// A clear of a whole database must also remove the receipts in shards without keys, as FLUSHDB does.
-	if s.shardMap.Level >= protocol.Level6 && !s.spec.isUnbounded() {
+	if !s.spec.isUnbounded() {
 		n, err := s.dropEmptyShards(ctx)
 		if !errors.Is(err, ErrInvalid) {
 			return n
@@ -119,7 +118,7 @@ func (s *sweep) dropEmptyShards(ctx context.Context) (total uint64, err error) {
 }
 
 func (s *sweep) clearRequest(start []byte, beganMs int64) *flotillav1.Request {
-	if s.client.database == 0 && len(start) == 0 && s.client.Map().Level >= protocol.Level2 {
+	if s.client.database == 0 && len(start) == 0 {
 		// A clear without bounds would affect all databases, so start at the smallest possible key.
 		start = []byte{0}
 	}

@@ -384,7 +384,7 @@ func TestTxnOnSeveralShardsWithUnknownOutcome(t *testing.T) {
 	})
 }
 
-// A request on several shards fails with ErrCrossShard if it contains a clear, or if the cluster is at feature level 1.
+// A request on several shards fails with ErrCrossShard if it contains a clear.
 func TestErrCrossShard(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -395,12 +395,6 @@ func TestErrCrossShard(t *testing.T) {
 			func(_ *flotillav1.Response, err error) { errs <- err })
 		if err := <-errs; !errors.Is(err, ErrCrossShard) {
 			t.Errorf("a clear: %v", err)
-		}
-		f = newFakeCluster(t, 1)
-		f.level = 1
-		_, err := f.client(Options{}).Txn().Then(PutOp(keyOf(0, "a"), nil), PutOp(keyOf(1, "a"), nil)).Commit(contextWithTimeout(t, 10*time.Second))
-		if !errors.Is(err, ErrCrossShard) || !strings.Contains(err.Error(), "flotilla upgrade finish") {
-			t.Errorf("at level 1: %v", err)
 		}
 	})
 }
@@ -415,7 +409,7 @@ func TestBadInputIsRefusedBeforeItIsSent(t *testing.T) {
 			"long key":    func() error { _, err := c.Get(ctx, strings.Repeat("k", KeyBytesMax+1)); return err },
 			"large value": func() error { _, err := c.Put(ctx, "k", make([]byte, StringBytesMax+1)); return err },
 			"large request": func() error {
-				v := make([]byte, ValueBytesMax)
+				v := make([]byte, RequestBytesMax/2)
 				_, err := c.Txn().Then(PutOp("{k}1", v), PutOp("{k}2", v)).Commit(ctx)
 				return err
 			},
@@ -865,8 +859,8 @@ func TestManyCallersShareMessages(t *testing.T) {
 		done.Wait()
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		if failed.Load() > 0 || f.requestCount < calls {
-			t.Fatalf("%d calls failed and %d requests arrived, want no failure and a request for each call", failed.Load(), f.requestCount)
+		if failed.Load() > 0 {
+			t.Fatalf("%d calls failed", failed.Load())
 		}
 		if f.messageCount > calls/4 {
 			t.Errorf("%d calls took %d messages", calls, f.messageCount)

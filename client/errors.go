@@ -55,11 +55,8 @@ var (
 	// The error also matches ErrUnavailable. If a part of a large value is lost for good, it
 	// matches ErrInvalid instead, because a retry cannot help.
 	ErrDamaged = errors.New("data is damaged")
-	// ErrCrossShard means that a transaction cannot use keys in different shards, because
-	// the cluster has not finished its upgrade from release 0.1.0. Run "flotilla upgrade
-	// finish", or give the keys a common tag in braces: "a{user7}" and "b{user7}" are
-	// always in the same shard. Submit also returns it for a request that has a scan or
-	// clear together with operations on other shards.
+	// ErrCrossShard means that a request to Submit has a scan or clear together with operations on other shards. Keys
+	// with a common tag in braces, such as "a{user7}" and "b{user7}", are always in the same shard.
 	ErrCrossShard = errors.New("keys in different shards")
 	// ErrNotAnInteger means that Incr found a value that is not a decimal 64-bit
 	// integer.

@@ -19,6 +19,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
+	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -91,7 +94,7 @@ const (
 // newFakeCluster starts a cluster of n nodes, which stops when the test ends.
 func newFakeCluster(t *testing.T, n int) *fakeCluster {
 	f := &fakeCluster{t: t, leaders: map[uint64]uint64{2: 1, 3: uint64(min(2, n))}, revision: 1, clusterID: "fake", changed: make(chan struct{}),
-		level: 2, prepared: make(map[[3]uint64][]*flotillav1.TxnPart)}
+		level: protocol.Serving, prepared: make(map[[3]uint64][]*flotillav1.TxnPart)}
 	for i := range fakeShards {
 		f.shards = append(f.shards, &fakeShard{
 			group:      uint64(2 + i%fakeGroups),
@@ -309,6 +312,8 @@ func (f *fakeCluster) apply(shard *fakeShard, q *flotillav1.Request) *flotillav1
 	switch {
 	case q.GetTxn() != nil:
 		p = f.transact(q)
+	case len(q.GetFrame()) > 0:
+		p = f.runFrame(q)
 	case len(q.GetOps()) > 0 && q.GetOps()[0].GetRun() != nil:
 		p = f.runCommands(q)
 	default:
@@ -316,6 +321,23 @@ func (f *fakeCluster) apply(shard *fakeShard, q *flotillav1.Request) *flotillav1
 	}
 	if q.GetSession() != nil {
 		shard.responses[key] = copyResponse(p)
+	}
+	return p
+}
+
+// runFrame runs the commands of a frame. It refuses those for shards that have moved.
+func (f *fakeCluster) runFrame(q *flotillav1.Request) *flotillav1.Response {
+	p := &flotillav1.Response{Compared: true}
+	for _, c := range frame.Commands(q.Frame) {
+		ops, _ := wire.AppendOps(nil, c)
+		switch shard := f.shards[c.Shard]; {
+		case c.IsSkipped() || shard.group != q.Group:
+			p.Frame = append(p.Frame, frame.Refusals(1)...)
+		case c.Kind&frame.Programs != 0:
+			p.Frame = wire.AppendAnswer(p.Frame, f.runCommands(&flotillav1.Request{Ops: ops}).Results)
+		default:
+			p.Frame = wire.AppendAnswer(p.Frame, shard.runOps(ops))
+		}
 	}
 	return p
 }
@@ -331,7 +353,7 @@ func (h *fakeShard) transact(q *flotillav1.Request) *flotillav1.Response {
 }
 
 func copyResponse(p *flotillav1.Response) *flotillav1.Response {
-	return &flotillav1.Response{Code: p.Code, Compared: p.Compared, Results: p.Results, Verdict: p.Verdict, Parts: p.Parts}
+	return &flotillav1.Response{Code: p.Code, Compared: p.Compared, Results: p.Results, Frame: p.Frame, Verdict: p.Verdict, Parts: p.Parts}
 }
 
 func (h *fakeShard) outcome(key [2]uint64) *flotillav1.Response {

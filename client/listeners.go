@@ -9,9 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/protocol/leaders"
@@ -29,8 +26,6 @@ const (
 	listenRetryMin   = 50 * time.Millisecond
 	listenRetryAlone = 500 * time.Millisecond
 	listenRetryMax   = 4 * time.Second
-	// oldNodePause replaces that pause, and also delays the attempts at other nodes, if a node's release announces nothing.
-	oldNodePause = 5 * time.Second
 	// failureMemory is how long other nodes are preferred to one whose stream has failed.
 	failureMemory = time.Minute
 )
@@ -46,7 +41,6 @@ func (l *listeners) canListen() bool { return l.client.watchDialer != nil }
 type listenerEnd struct {
 	node      raft.NodeID
 	wasServed bool
-	err       error
 }
 
 // run keeps streams to listenersWanted nodes, and passes their announcements to the table, until ctx ends.
@@ -69,8 +63,8 @@ func (l *listeners) run(ctx context.Context, table *leaders.Table) {
 				streamCtx, cancel := context.WithCancel(ctx)
 				cancels[n.ID] = cancel
 				running.Go(func() {
-					wasServed, err := l.listen(streamCtx, table, Target{Node: n.ID, Addr: n.Addr, ClusterID: m.ClusterID})
-					ends <- listenerEnd{n.ID, wasServed, err}
+					wasServed := l.listen(streamCtx, table, Target{Node: n.ID, Addr: n.Addr, ClusterID: m.ClusterID})
+					ends <- listenerEnd{n.ID, wasServed}
 				})
 			}
 			if !retryAt.IsZero() {
@@ -91,11 +85,11 @@ func (l *listeners) run(ctx context.Context, table *leaders.Table) {
 }
 
 // listen receives from one node until that fails or ctx ends.
-func (l *listeners) listen(ctx context.Context, table *leaders.Table, target Target) (wasServed bool, err error) {
+func (l *listeners) listen(ctx context.Context, table *leaders.Table, target Target) (wasServed bool) {
 	c := l.client
 	conn, err := c.watchConns.acquire(c.watchDialer, target)
 	if err != nil {
-		return false, err
+		return false
 	}
 	defer c.watchConns.release(conn, false /* isUnusable */)
 	var receiving sync.WaitGroup
@@ -110,7 +104,8 @@ func (l *listeners) listen(ctx context.Context, table *leaders.Table, target Tar
 			}
 		})
 	}
-	return table.Listen(ctx, target.Node, conn.channel, &flotillav1.WatchLeadersRequest{ClusterId: target.ClusterID})
+	wasServed, _ = table.Listen(ctx, target.Node, conn.channel, &flotillav1.WatchLeadersRequest{ClusterId: target.ClusterID})
+	return wasServed
 }
 
 // listenerChoice decides which nodes a client listens to. It does no I/O.
@@ -159,7 +154,7 @@ func (c *listenerChoice) next(now time.Time, m *shardmap.Map) (start []shardmap.
 			continue
 		}
 		failure := c.failures[n.ID]
-		if isAlone && failure.pause != oldNodePause {
+		if isAlone {
 			failure.pause = min(failure.pause, listenRetryAlone)
 		}
 		readyAt := slices.MaxFunc([]time.Time{failure.at.Add(failure.pause), c.pausedUntil}, time.Time.Compare)
@@ -213,9 +208,5 @@ func (c *listenerChoice) recordEnd(now time.Time, end listenerEnd) {
 	}
 	failure.pause = backoff.Backoff{First: listenRetryMin, Max: listenRetryMax}.Jittered(failure.retries, rand.Uint64())
 	c.pausedUntil = now.Add(listenRetryMin)
-	if status.Code(end.err) == codes.Unimplemented {
-		failure.pause = oldNodePause
-		c.pausedUntil = now.Add(oldNodePause)
-	}
 	c.failures[end.node] = failure
 }

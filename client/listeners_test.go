@@ -6,9 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -47,11 +44,8 @@ func TestWhichNodesAClientListensTo(t *testing.T) {
 	now = step("at the end of its stream", mapWithNodes(4, 2), "[]", "[]")
 	step("after the pause", mapWithNodes(4, 2), "[4]", "[]")
 
-	choice.recordEnd(now, listenerEnd{node: 4, err: status.Error(codes.Unimplemented, "")})
-	if retryAt := step("after an old node", mapWithNodes(4), "[]", "[]"); retryAt != now.Add(oldNodePause) {
-		t.Fatalf("the next attempt is after %v, want %v", retryAt.Sub(now), oldNodePause)
-	}
-	now = now.Add(oldNodePause)
+	choice.recordEnd(now, listenerEnd{node: 4})
+	now = now.Add(listenRetryMax)
 	step("while the only other node is down", mapWithNodes(3, 2), "[]", "[]")
 
 	for range 20 {

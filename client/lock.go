@@ -178,7 +178,7 @@ func isTransient(err error) bool {
 // Token returns the fencing token. It is greater than that of every earlier holder of this lock, and never 0. Send it
 // with each write to another system, and let that system refuse a token that is lower than one it has seen.
 //
-// Tokens keep rising after a restore, and from feature level 8 on also after a recovery that has lost writes. They then
+// Tokens keep rising after a restore, and after a recovery that has lost writes. They then
 // continue from a number that the cluster derives from its clocks.
 func (l *Lock) Token() uint64 { return l.token }
 
@@ -191,8 +191,8 @@ func (l *Lock) Held() Compare { return Exists(l.key) }
 // given to Client.Lock, but is not cancelled with it.
 //
 // It also ends if the lock's key is deleted, for example by Clear. The client watches the key once it has held the lock
-// for 50 ms, so it normally notices a deletion within milliseconds. It needs half a second if it has to poll: below
-// feature level 5, with more than 256 held locks, or if no watch is available. An unresponsive watch adds 4 s. Another
+// for 50 ms, so it normally notices a deletion within milliseconds. It needs half a second if it has to poll: with
+// more than 256 held locks, or if no watch is available. An unresponsive watch adds 4 s. Another
 // caller may acquire the lock in that time.
 //
 // The context's methods Err and Done check the clock. So a process that was paused learns at once that it has lost the

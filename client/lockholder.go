@@ -36,8 +36,8 @@ func holderOf(first lockqueue.Place) (h Holder, isHandover bool) {
 // lock, but nobody can get it either until the caller's TTL is over. In that time Holder returns ErrNotFound, and
 // TryLock returns ErrLocked.
 //
-// Holder never returns a caller whose TryLock fails with ErrLocked, or one that gave up or died while waiting. Callers
-// that use release 0.4.0 are an exception. A dead holder is reported until its lock expires. The same may happen for a
+// Holder never returns a caller whose TryLock fails with ErrLocked, or one that gave up or died while waiting. A dead
+// holder is reported until its lock expires. The same may happen for a
 // caller that lost its connection just as it acquired the lock.
 func (c *Client) Holder(ctx context.Context, name string) (Holder, error) {
 	h, err := c.holder(ctx, name)

@@ -11,7 +11,6 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/keys/lockqueue"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // A lock is a queue with one key, called a place, for each holder or waiter. Package lockqueue defines the format. A
@@ -54,8 +53,7 @@ func (c *Client) placeBefore(ctx context.Context, name string, token uint64, opt
 	if err != nil {
 		return "", p, err
 	}
-	// Current nodes return at most one place for each page of the scan. Nodes of release 0.4.0 return all places, so
-	// filter here too.
+	// Each page of the scan has at most one place, so pick the best of all pages.
 	search := lockqueue.Search{PrefixBytes: len(prefix), BeforeToken: token}
 	for item, err := range c.Scan(ctx, append(options, Prefix(prefix), queueBefore(token))...) {
 		if err != nil {
@@ -118,10 +116,7 @@ func (l *Lock) awaitTurn(ctx context.Context) error {
 	defer stop()
 	// The first scan only has to see the queue as it was when the place was created. Later ones must be current, or they
 	// might find a predecessor again and again that is gone.
-	var options []ScanOption
-	if l.client.Map().Level >= protocol.Level7 {
-		options = []ScanOption{readOption{consistency: flotillav1.Consistency_LEASE}} // See "The first scan" in package lockqueue.
-	}
+	options := []ScanOption{readOption{consistency: flotillav1.Consistency_LEASE}} // See "The first scan" in package lockqueue.
 	for tries := 0; ; tries++ {
 		claimed, err := l.claimOrWait(waitCtx, options)
 		options = nil
@@ -222,12 +217,11 @@ func (c *Client) awaitGone(ctx context.Context, key string, watch func(context.C
 	})
 }
 
-// watchAsHolder is like watchUntilGone, but returns errNoWatch if watches are scarce, to save them for waiters. A node
-// of release 0.4.0 allows only 1,024 watches, and a waiter of that release cannot poll.
+// watchAsHolder is like watchUntilGone, but returns errNoWatch if watches are scarce, to save them for waiters.
 func (c *Client) watchAsHolder(ctx context.Context, key string) error {
 	watches := c.holderWatches.Add(1)
 	defer c.holderWatches.Add(-1)
-	if watches > holderWatchesMax || c.Map().Level < protocol.Level5 {
+	if watches > holderWatchesMax {
 		return errNoWatch
 	}
 	return c.watchUntilGone(ctx, key)

@@ -29,9 +29,6 @@ import (
 //
 // A string of more than 4 MiB that changes while its shard loads may briefly show a newer value and then an older one;
 // see Event. Collections have their Type but no Value. Keys of TypeEtcd and the keys of Client.Lock are omitted.
-//
-// A node of release 0.4.0 may send a transaction in parts, and the initial keys may lack a transaction that was just
-// acknowledged.
 type Mirror struct {
 	watcher  *Watcher
 	database int
@@ -252,9 +249,6 @@ func (m *Mirror) Changed() <-chan struct{} {
 //
 // Age normally stays below 3 s, even if no key changes. It grows while any shard is out of reach, is loading, or waits
 // for the decision of a transaction, and after the mirror has ended. A health check might fail above 10 s.
-//
-// A node of release 0.4.0 does not say how far it lags, so each of its messages counts as a confirmation. Age is then
-// too low while the mirror is behind or a transaction is undecided.
 func (m *Mirror) Age() (age time.Duration) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()

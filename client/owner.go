@@ -13,7 +13,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/routing"
 )
 
@@ -87,7 +86,7 @@ var (
 // NewOwner returns an owner without keys. ctx limits only this call. The owner lasts until Owner.Close, or until it
 // cannot be renewed; see Owner.Context. Client.Close does not remove its keys, but lets it expire.
 //
-// The user needs the right to run SET. Below feature level 6, the error matches ErrInvalid.
+// The user needs the right to run SET.
 func (c *Client) NewOwner(ctx context.Context, options ...OwnerOption) (*Owner, error) {
 	var spec ownerSpec
 	c.mistakeLog.warn("NewOwner", spec.apply(options)...)
@@ -117,12 +116,8 @@ func (o *Owner) open(ctx context.Context) error {
 	if err := checkTenureTTL(o.ttl); err != nil {
 		return err
 	}
-	m, err := o.client.WaitMap(ctx)
-	if err != nil {
+	if _, err := o.client.WaitMap(ctx); err != nil {
 		return err
-	}
-	if m.Level < protocol.Level6 {
-		return fmt.Errorf("%w: %s", ErrInvalid, ownership.LevelRefusal)
 	}
 	var random [ownership.RandomBytes]byte
 	rand.Read(random[:])

@@ -45,9 +45,8 @@ func silentWatch(ctx context.Context) error {
 	return ctx.Err()
 }
 
-func withStubWatches(t *testing.T, level uint32, watch func(context.Context) error) (*fakeCluster, *Client, *stubWatches) {
+func withStubWatches(t *testing.T, watch func(context.Context) error) (*fakeCluster, *Client, *stubWatches) {
 	f := newFakeCluster(t, 1)
-	f.withLock(func() { f.level = level })
 	d := &stubWatches{Dialer: f.dialer(), watch: watch}
 	return f, f.client(Options{Dialer: d, Maps: f.client(Options{}).maps, Timeout: 2 * time.Second}), d
 }
@@ -73,25 +72,22 @@ func expectLossWithin(t *testing.T, l *Lock, limit time.Duration) {
 }
 
 func TestHoldersLeaveWatchesToWaiters(t *testing.T) {
-	// For each feature level, want is how many of a client's held locks get a watch. Any further holder must poll.
-	for level, want := range map[uint32]int64{4: 0, 5: holderWatchesMax} {
-		loopback.Virtual(t, func(t *testing.T) {
-			_, c, d := withStubWatches(t, level, silentWatch)
-			for i := range want {
-				mustLock(t, c, fmt.Sprint("job", i))
-			}
-			time.Sleep(2 * holderWatchDelay)
-			expectLossWithin(t, mustLock(t, c, "last"), pollPauses.Max)
-			if got := d.streams.Load(); got != want {
-				t.Errorf("holders have %d watches at level %d, want %d", got, level, want)
-			}
-		})
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		_, c, d := withStubWatches(t, silentWatch)
+		for i := range holderWatchesMax {
+			mustLock(t, c, fmt.Sprint("job", i))
+		}
+		time.Sleep(2 * holderWatchDelay)
+		expectLossWithin(t, mustLock(t, c, "last"), pollPauses.Max)
+		if got := d.streams.Load(); got != holderWatchesMax {
+			t.Errorf("holders have %d watches, want %d", got, holderWatchesMax)
+		}
+	})
 }
 
 func TestShortLocksOpenFewConnections(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		_, c, d := withStubWatches(t, 5 /* level */, silentWatch)
+		_, c, d := withStubWatches(t, silentWatch)
 		holdLock := func(duration time.Duration, wantDials, wantCloses int64) {
 			t.Helper()
 			l := mustLock(t, c, "job")
@@ -116,7 +112,7 @@ func TestShortLocksOpenFewConnections(t *testing.T) {
 func TestCallersPollIfWatchesFail(t *testing.T) {
 	for _, watch := range []func(context.Context) error{brokenWatch, silentWatch} {
 		loopback.Virtual(t, func(t *testing.T) {
-			_, c, d := withStubWatches(t, 5 /* level */, watch)
+			_, c, d := withStubWatches(t, watch)
 			first := mustLock(t, c, "job")
 			time.AfterFunc(time.Second, func() { _ = first.Unlock(t.Context()) })
 			second := mustLock(t, c, "job")
@@ -134,7 +130,7 @@ func TestCallersPollIfWatchesFail(t *testing.T) {
 func TestAPopWithoutAWatchOutlastsAnOutage(t *testing.T) {
 	for _, watch := range []func(context.Context) error{brokenWatch, silentWatch} {
 		loopback.Virtual(t, func(t *testing.T) {
-			f, c, d := withStubWatches(t, 2 /* level */, watch)
+			f, c, d := withStubWatches(t, watch)
 			outageEnds := time.Now().Add(20 * time.Second)
 			f.withLock(func() {
 				f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) {

@@ -86,8 +86,8 @@ const (
 // The sequence ends with an error: that of ctx, ErrClosed, or ErrUnavailable if the client gets no shard map within
 // Options.Timeout. Once it has begun, it outlasts any failure of the cluster.
 //
-// Nodes before release 0.6.0 announce nothing. The client then asks each group's leader about once a second, and needs a
-// few seconds to notice a frozen one. It does the same if Options.Dialer does not make gRPC connections.
+// If Options.Dialer neither is nor embeds a GRPCDialer, the client gets no announcements. It then asks each group's leader
+// about once a second, and needs a few seconds to notice a frozen one.
 func (c *Client) Routes(ctx context.Context) iter.Seq2[[]Route, error] {
 	return func(yield func([]Route, error) bool) {
 		if err := c.routes.yieldChanges(ctx, c.database, func(routes []Route) bool { return yield(routes, nil) }); err != nil {

@@ -9,7 +9,6 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/leaders"
 	"github.com/flotilla-kv/flotilla/internal/routing"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -125,7 +124,7 @@ func (t *routeTracker) follow(ctx context.Context) {
 
 	m := t.client.Map()
 	shards := everyShard(m)
-	nextRoundAt := time.Now().Add(t.probeDelay(m))
+	nextRoundAt := time.Now().Add(t.probeDelay())
 	for {
 		announcedChanged, routesChanged := announced.Changed(), t.changed.Wait()
 		isFollowing, hasIterators, lingering := t.interest()
@@ -181,14 +180,8 @@ func (t *routeTracker) announce(announced *leaders.Table) {
 	}
 }
 
-// expectsAnnouncements reports whether each leader will be announced. Below feature level 6, nodes may run a release
-// that announces nothing.
-func (t *routeTracker) expectsAnnouncements(m *shardmap.Map) bool {
-	return m.Level >= protocol.Level6 && t.listeners.canListen()
-}
-
-func (t *routeTracker) probeDelay(m *shardmap.Map) time.Duration {
-	if t.expectsAnnouncements(m) {
+func (t *routeTracker) probeDelay() time.Duration {
+	if t.listeners.canListen() {
 		return announcementWait
 	}
 	return 0
@@ -202,7 +195,7 @@ func (t *routeTracker) dueProbes(shards []shardmap.ShardID, hasIterators bool) (
 	if view.shardMap == nil {
 		return nil, false
 	}
-	expectsAnnouncements := t.expectsAnnouncements(view.shardMap)
+	expectsAnnouncements := t.listeners.canListen()
 	needsProbes := func(l routing.Leadership) bool {
 		isKnown := l.Leader.Addr != ""
 		if l.IsAnnounced {
@@ -256,7 +249,7 @@ func (t *routeTracker) locate(ctx context.Context, database int, keys []string) 
 		shards[i] = m.Sharding().Shard(name)
 	}
 	defer t.addLocator()()
-	probeAt := time.Now().Add(t.probeDelay(m))
+	probeAt := time.Now().Add(t.probeDelay())
 	for {
 		changed := t.changed.Wait()
 		view := t.view(shards)

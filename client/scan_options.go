@@ -97,7 +97,7 @@ func Limit(keys int) ScanOption {
 }
 
 // Reverse returns the keys in descending order, so that Limit keeps the highest ones. It does not change which keys Prefix
-// and Range select: the start of a Range is still its lower bound. Below feature level 6, the scan fails with ErrInvalid.
+// and Range select: the start of a Range is still its lower bound.
 func Reverse() ScanOption {
 	return scanOption(func(s *scanSpec) { s.reverse = true })
 }

@@ -135,7 +135,6 @@ func (s *Subscription) begin(ctx context.Context) error {
 
 var (
 	errNoSubscriptions = fmt.Errorf("%w: subscriptions need a GRPCDialer", ErrInvalid)
-	errOldNode         = fmt.Errorf("%w: subscriptions need a node of release 0.4.0 or later", ErrInvalid)
 	errSilent          = errors.New("no answer")
 )
 
@@ -174,7 +173,7 @@ func (s *Subscription) tryNodes(lastAddr string) (servingAddr string) {
 		s.lastFailure = fmt.Errorf("node %d at %s: %w", n.ID, n.Addr, err)
 		s.mu.Unlock()
 		switch {
-		case errors.Is(err, errOldNode), errors.Is(err, ErrOtherCluster):
+		case errors.Is(err, ErrOtherCluster):
 			unusableNodes++
 			if unusableNodes == len(nodes) {
 				s.end(err)
@@ -277,8 +276,6 @@ func subscriptionError(err error) error {
 		return invalidOrDenied(refusals.Denied, s.Message())
 	case codes.InvalidArgument:
 		return invalidOrDenied(refusals.Other, s.Message())
-	case codes.Unimplemented:
-		return errOldNode
 	case codes.FailedPrecondition:
 		return &explainedError{ErrOtherCluster.Error(), []error{ErrUnavailable, ErrOtherCluster}}
 	}

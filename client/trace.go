@@ -63,7 +63,7 @@ func (c *Client) tracePhase(ctx context.Context, name string, start, end time.Ti
 // assumes equal network latency in both directions.
 func (c *Client) traceNode(ctx context.Context, sentAt, answeredAt time.Time, r *flotillav1.Response) {
 	if r.GetNode() == 0 {
-		// Nodes of older releases report no timings.
+		// The response has no timings.
 		return
 	}
 	micros := func(n uint64) time.Duration { return time.Duration(n) * time.Microsecond }

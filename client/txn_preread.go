@@ -293,7 +293,7 @@ func (t *prereadTxn) predict(op Op, k *predictedKey) error {
 	case *flotillav1.Op_Append:
 		bytesMax := limits.ValueBytesMax
 		if keyname.CanHavePages(keyname.InDatabase(t.client.database, []byte(op.key))) {
-			bytesMax = limits.StringBytesMaxAt(t.client.Map().Level)
+			bytesMax = limits.StringBytesMax
 		}
 		if k.size+len(o.Append.GetValue()) > bytesMax {
 			return ErrTooLarge

@@ -10,8 +10,8 @@ type TxHash struct {
 	hash Hash
 }
 
-// Hash returns the hash in a key, as a part of the transaction. Nothing is sent. It needs feature level 6: below that,
-// the first read or the commit fails with ErrInvalid. The following also holds for lists, sets and sorted sets.
+// Hash returns the hash in a key, as a part of the transaction. Nothing is sent. The following also holds for lists,
+// sets and sorted sets.
 //
 // Writes take effect when the transaction commits, and never cause a conflict. If one fails, for example with
 // ErrWrongType, Update returns its error and changes nothing. Writes copy their arguments.

@@ -208,8 +208,7 @@ type watchItem struct {
 //
 // With FromVersion or FromToken, the watch reports the changes after that position, even if they precede the call.
 // Otherwise it does not report a write that was acknowledged before the call. With WithState, the initial keys include
-// such a write. To ensure this, the watch first waits for transactions that are writing its keys, as a read does. A node
-// of release 0.4.0 does not wait, so it may report an acknowledged transaction over several groups as a change.
+// such a write. To ensure this, the watch first waits for transactions that are writing its keys, as a read does.
 func (c *Client) Watch(ctx context.Context, key string, options ...WatchOption) (*Watcher, error) {
 	w, err := c.newWatcher(ctx, watchSpec{key: []byte(key), start: flotillav1.WatchFrom_NOW}, options)
 	if err != nil {

@@ -5,12 +5,10 @@ import (
 	"fmt"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // WatchNames reports which keys change, in all databases. It is for applications that keep a cache. It costs less than
-// WatchPrefix, because events have no values and the current keys are never sent. It needs feature level 3, and cannot
-// be resumed from a token.
+// WatchPrefix, because events have no values and the current keys are never sent. It cannot be resumed from a token.
 //
 // It does not wait for the watch to begin. For each shard, an EventComplete says that all later changes are reported.
 // An EventReset means that the shard's watch is interrupted, for example by an election. Until the next EventComplete,
@@ -26,14 +24,7 @@ func (c *Client) WatchNamesWithPrefix(ctx context.Context, prefix string) (*Watc
 	if prefix != "" && c.database != 0 {
 		return nil, fmt.Errorf("watch names: %w: a prefix can only select keys of database 0", ErrInvalid)
 	}
-	m, err := c.WaitMap(ctx)
-	if err == nil && m.Level < protocol.Level3 {
-		err = fmt.Errorf("%w: the upgrade of the cluster is not finished: run flotilla upgrade finish", ErrInvalid)
-	}
-	var w *Watcher
-	if err == nil {
-		w, err = c.newWatcher(ctx, watchSpec{namesOnly: true, prefix: []byte(prefix), start: flotillav1.WatchFrom_NOW}, nil)
-	}
+	w, err := c.newWatcher(ctx, watchSpec{namesOnly: true, prefix: []byte(prefix), start: flotillav1.WatchFrom_NOW}, nil)
 	if err != nil {
 		return nil, fmt.Errorf("watch names: %w", err)
 	}

@@ -369,8 +369,6 @@ func (s *watchStream) receive(conn *watchConn, target Target) (lastMessage *flot
 	switch status.Code(err) {
 	case codes.PermissionDenied:
 		err = invalidOrDenied(refusals.Denied, status.Convert(err).Message())
-	case codes.Unimplemented:
-		err = fmt.Errorf("%w: the node does not support watches: %w", ErrInvalid, err)
 	case codes.FailedPrecondition:
 		err = fmt.Errorf("%w: %w", ErrOtherCluster, err)
 	}

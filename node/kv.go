@@ -5,7 +5,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearlog"
-	"github.com/flotilla-kv/flotilla/internal/keys/cursors"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/node/internal/pull"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -51,7 +50,7 @@ func (n *Node) kvOptions() shardkv.Options {
 		Send:      n.servers.pool.Send,
 		Forward:   n.servers.pool.Forward,
 		Scripts:   n.scripts,
-		Cursors:   cursors.HandleOf(n.servers.cursors),
+		Cursors:   n.servers.cursors,
 		Gate:      n.admission,
 		Cores:     n.options.Cores,
 		WriteRate: n.stores.states.WriteRate,

@@ -153,7 +153,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 		ClusterClock:     clusterClock,
 		PubSub:           n.pubsub,
 		Scripts:          n.scripts,
-		Cursors:          cursors.HandleOf(s.cursors),
+		Cursors:          s.cursors,
 		Changes:          backend,
 		Names:            backend,
 		Closure:          n.closedState,

@@ -52,13 +52,13 @@ func (c *call) listAll(prefix []byte, isForScan bool) {
 // listStep lists one page of SCAN. It may wait for the node that has issued the cursor.
 func (c *call) listStep(step keyspace.Step) {
 	s, p := c.group.server, c.program
-	table := cursors.TableOf(s.options.Cursors)
+	table := s.options.Cursors
 	m := &shardmap.Map{Level: c.group.machine.level.Load(), Shards: make([]shardmap.Assignment, s.options.Shards())}
 	for shard := range m.Shards {
 		m.Shards[shard].Group = s.owner(shardmap.ShardID(shard))
 	}
 	db, prefix := keyname.Split([]byte(step.Prefix))
-	scan := cursors.Scan{Shards: len(m.Shards), Level: m.Level, Database: db, Prefix: prefix, IsInScript: true}
+	scan := cursors.Scan{Shards: len(m.Shards), Database: db, Prefix: prefix, IsInScript: true}
 	from, isLost := table.Find(scan, step.Cursor)
 	w := &shardscan.Walk{
 		Place: from.Place, End: len(m.Shards), Database: db, Prefix: prefix,

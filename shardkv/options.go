@@ -86,7 +86,7 @@ type Options struct {
 	Scripts *script.Cache
 	// Cursors holds the cursors of SCAN for the whole node. If it is zero, the server has its own, which neither the
 	// Redis port nor other nodes know.
-	Cursors cursors.Handle
+	Cursors *cursors.Table
 	// Users holds the rights of the users on whose behalf Redis commands run. If it is nil,
 	// only the user "default" exists.
 	Users *access.Users

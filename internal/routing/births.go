@@ -59,8 +59,8 @@ func (s *sessions) next(now time.Time, group raft.GroupID) *session {
 	return series.current
 }
 
-// handleRefusal replaces a session that a group has refused. groupMS is the group's time. It is 0 for servers of
-// release 0.1.0, which do not send it.
+// handleRefusal replaces a session that a group has refused. groupMS is the group's time. It is 0 if the
+// group has refused the number for another reason than the session's age.
 func (s *sessions) handleRefusal(now time.Time, group raft.GroupID, refusedSession *session, groupMS int64) {
 	series := s.seriesOf(group)
 	switch {

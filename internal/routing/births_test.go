@@ -1,11 +1,11 @@
 package routing
 
 import (
+	"math"
 	"testing"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -16,7 +16,7 @@ type timedGroups struct {
 	*bench
 	// clockAhead is how far each group's clock is ahead of the bench's clock.
 	clockAhead map[raft.GroupID]time.Duration
-	// omitsTime is true if refusals omit the group's time, as in release 0.1.0.
+	// omitsTime is true if refusals omit the group's time.
 	omitsTime bool
 	refusals  int
 	// sessions holds the client IDs of the accepted sessions.
@@ -135,6 +135,7 @@ func TestManyWritesMeetAWrongClock(t *testing.T) {
 	clientAhead := -3 * time.Hour
 	g := newTimedGroups(t, &clientAhead)
 	g.clockAhead[3] = 2 * time.Hour
+	g.r.options.FrameCalls = math.MaxInt // Each write needs its own number.
 	var lane Lane
 	const writes = 400
 	for i := range writes {
@@ -179,7 +180,6 @@ func TestGroupsWithDifferentTimesTakePartInOneTransaction(t *testing.T) {
 	var clientAhead time.Duration
 	g := newTimedGroups(t, &clientAhead)
 	m := testMap(2)
-	m.Level = protocol.Level2
 	g.do(func() { g.r.MapChanged(g.now, m) })
 	g.clockAhead[3] = 2 * time.Hour
 	for i := range 5 {

@@ -1,11 +1,11 @@
 package routing
 
 import (
+	"slices"
 	"testing"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -16,15 +16,6 @@ import (
 //
 // The arguments of put, puts, gets, warmUp and stepToShard are shards. Those of takeRequest and stepToNode are node IDs.
 // A session numbers its writes 2, 4, 6 and so on. Each attempt of a transaction takes one number for each of its groups.
-
-// txnBench has a cluster that supports transactions on several shards.
-func txnBench(t *testing.T) *bench {
-	b := emptyBench(t)
-	m := testMap(10)
-	m.Level = protocol.Level2
-	b.do(func() { b.r.MapChanged(b.now, m) })
-	return b
-}
 
 // puts returns a request that writes one key in each shard.
 func puts(shards ...shardmap.ShardID) *flotillav1.Request {
@@ -67,7 +58,7 @@ func versions(values ...uint64) (results []*flotillav1.Result) {
 }
 
 func TestAWriteToTwoGroupsIsPreparedAndDecided(t *testing.T) {
-	b := txnBench(t)
+	b := newBench(t)
 	b.submit(puts(1, 0, 3, 2))
 	prepare := b.stepToNode(1, flotillav1.Txn_PREPARE)
 	probe := b.stepToNode(2, flotillav1.Txn_READ)
@@ -108,7 +99,6 @@ func wideBench(t *testing.T) *bench {
 
 func wideMap(revision uint64) *shardmap.Map {
 	m := testMap(revision)
-	m.Level = protocol.Level2
 	m.Groups = nil
 	for s := range m.Shards {
 		id := raft.GroupID(2 + s)
@@ -167,7 +157,7 @@ func verdictIs(v flotillav1.Txn_Verdict) func(*flotillav1.Response) {
 }
 
 func TestShardsOfOneGroupNeedOnlyADecide(t *testing.T) {
-	b := txnBench(t)
+	b := newBench(t)
 	b.submit(puts(3, 1))
 	q := b.takeRequest(2)
 	if txn := q.Txn; txn.GetStep() != flotillav1.Txn_DECIDE || len(txn.Participants) != 0 || txn.Verdict != flotillav1.Txn_COMPARED || txn.Results || q.Shard != 3 {
@@ -410,14 +400,14 @@ func TestAGroupThatFailsDoesNotKeepOthersLocked(t *testing.T) {
 // A MOVED response to a step on several shards may name the shard that has moved. If it does not, the router waits for
 // a new map.
 func TestWhichOfSeveralShardsHasMoved(t *testing.T) {
-	b := txnBench(t)
+	b := newBench(t)
 	b.submit(puts(1, 3))
 	b.answer(b.takeRequest(2), flotillav1.Code_MOVED, ownerIs(2), func(p *flotillav1.Response) { p.Parts = []*flotillav1.TxnAnswer{{Shard: 1}} })
 	if prepare := b.stepToNode(1, flotillav1.Txn_PREPARE); prepare.Shard != 1 {
 		t.Fatalf("sent %v, want a Prepare to shard 1", prepare)
 	}
 
-	b = txnBench(t)
+	b = newBench(t)
 	b.submit(puts(1, 3))
 	refreshesBefore := b.refreshes
 	// The response does not say which shard has moved.
@@ -427,7 +417,6 @@ func TestWhichOfSeveralShardsHasMoved(t *testing.T) {
 		t.Fatal("the router did not ask for a new map")
 	}
 	m := testMap(11)
-	m.Level = protocol.Level2
 	m.Shards[3] = shardmap.Assignment{Group: 2, Generation: 2}
 	b.do(func() { b.r.MapChanged(b.now, m) })
 	if prepare := b.stepToNode(1, flotillav1.Txn_PREPARE); prepare.Shard != 3 {
@@ -662,22 +651,19 @@ func TestAnIncompleteAnswerIsAnInternalError(t *testing.T) {
 }
 
 func TestClearsAndTooLargeRequestsOnSeveralShardsAreRefused(t *testing.T) {
-	b := txnBench(t)
+	b := newBench(t)
 	q := puts(0, 1)
 	q.Ops = append(q.Ops, &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{}}})
 	b.submit(q)
 	if f := b.expectFailure(ReasonCrossShard, false /* mayHaveEffect */); f.Message == "" {
 		t.Error("the failure has no message")
 	}
-	q = new(flotillav1.Request)
-	for i := range limits.EntryOpsMax + 1 {
-		q.Ops = append(q.Ops, put(shardmap.ShardID(i%2)).Ops...)
-	}
+	q = &flotillav1.Request{Ops: slices.Repeat(puts(0, 1).Ops, limits.RequestOpsMax/2+1)}
 	b.submit(q)
 	b.expectFailure(ReasonInvalid, false /* mayHaveEffect */)
 	q = puts(0, 1, 2)
 	for _, op := range q.Ops {
-		op.GetPut().Value = make([]byte, limits.EntryDataBytesMax/3)
+		op.GetPut().Value = make([]byte, limits.RequestBytesMax/3)
 	}
 	b.submit(q)
 	b.expectFailure(ReasonInvalid, false /* mayHaveEffect */)
@@ -686,7 +672,7 @@ func TestClearsAndTooLargeRequestsOnSeveralShardsAreRefused(t *testing.T) {
 
 // TestNodesResolveThroughTheRouter checks that a Resolve that a node submits is sent unchanged, and is retried.
 func TestNodesResolveThroughTheRouter(t *testing.T) {
-	b := txnBench(t)
+	b := newBench(t)
 	b.submit(&flotillav1.Request{Shard: 1, Txn: &flotillav1.Txn{Step: flotillav1.Txn_RESOLVE, Participant: &flotillav1.TxnNumber{Shard: 1, Seq: 4}}})
 	b.answer(b.stepToNode(2, flotillav1.Txn_RESOLVE), flotillav1.Code_MOVED, ownerIs(2))
 	q := b.stepToNode(1, flotillav1.Txn_RESOLVE)

@@ -18,7 +18,6 @@
 //   - A lane ([Lane]) keeps the calls of one caller to the same shard in order.
 //   - A frame is one request with small calls of many callers for one group. A preframed call is one whose caller has
 //     encoded its commands in Request.Frame.
-//   - A chain is consecutive calls of a lane that travel in one frame.
 //   - A spread request has independent operations on several shards of one group.
 //   - A moment is a value of the groups' hybrid logical clock. Requests and responses carry it from group to group.
 //   - Programs, as in Request.Programs and frame.Programs, are Redis commands that run together, such as a MULTI or a
@@ -56,13 +55,9 @@
 //   - A call is not retried if its response exceeds Request.ReplyBytes. A slow read with Redis commands is cancelled
 //     if the client connection in Request.Owner has closed.
 //   - Requests of one Lane to the same shard take effect in order. The lane has one
-//     request in flight per shard. Small calls of one kind that have waited behind it continue together,
-//     as a chain in one frame. Other calls continue one by one.
-//     The Redis port orders its commands itself, so the lanes of its connections are Serial.
-//   - From feature level 4 on, small calls for a busy group share a frame. Each keeps its deadline and its outcome. If
-//     the group refuses a call in the frame, that call and those behind it in its chain are sent again singly.
-//   - Below level 4, a chain or a call with Request.Frame is sent as one ordinary request, which takes effect
-//     atomically. Such a chain has no Redis commands and no conditional writes.
+//     request in flight per shard. The Redis port orders its commands itself, so the lanes of its connections are Serial.
+//   - Small calls for a busy group share a frame. Each keeps its deadline and its outcome. If the group refuses a call
+//     in the frame, that call is sent again singly.
 //   - A call with Request.Spread has keys in several shards of one group, but is sent as one request.
 //     If that is not possible, it is refused without an effect.
 //
@@ -116,7 +111,7 @@
 //
 // # Limits
 //
-// Transactions on several shards need feature level 2. They cannot contain scans or clears, and have
+// Transactions on several shards cannot contain scans or clears, and have
 // the size limits of a request on one shard. The driver limits the number of calls.
 //
 // # Files
@@ -133,7 +128,6 @@
 //	lane.go         order among calls
 //	frames.go       which calls share a frame, and when it is sent
 //	frameparts.go   the calls in a frame: their commands, responses and refusals
-//	belowlevel4.go  frames as ordinary requests, for clusters below feature level 4
 //	spread.go       one request to several shards of a group
 //	sessions.go     numbers of writes; acknowledge.go lets shards discard responses
 //	births.go       which session a write uses, and which clock dates the session

@@ -2,6 +2,7 @@ package routing
 
 import (
 	"bytes"
+	"math"
 	"slices"
 	"testing"
 	"time"
@@ -156,6 +157,7 @@ func TestQuestionsAreShared(t *testing.T) {
 		questions int
 	}{{[]raft.NodeID{1}, 9}, {[]raft.NodeID{1, 2, 3}, 2}} {
 		o := newOutage(t, test.silent...)
+		o.r.options.FrameCalls = math.MaxInt // Each call makes its own attempt.
 		for range 1000 {
 			o.submit(get(0))
 			o.pass(time.Millisecond)

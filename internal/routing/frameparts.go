@@ -42,18 +42,15 @@ func (c *Call) addPart(part *Call) {
 func (c *Call) encode() {
 	encoded := make([]byte, 0, c.frameState.bytes+commandBytes*len(c.frameState.parts))
 	commandCount := 0
-	var previousLane *Lane
 	for _, part := range c.frameState.parts {
 		if part.isPreframed() {
 			encoded = frame.Join(encoded, part.Request.Frame)
 		} else {
-			followsInChain := previousLane != nil && previousLane == part.Lane
-			head := frame.Head{Kind: c.framing.batcher.kind, Shard: uint32(part.shard), HasSameCaller: followsInChain}
+			head := frame.Head{Kind: c.framing.batcher.kind, Shard: uint32(part.shard)}
 			encoded = wire.AppendCommand(encoded, head, part.Request.Ops...)
 		}
 		part.framing.firstCommand = commandCount
 		commandCount += part.framing.commands
-		previousLane = part.Lane
 	}
 	c.Request = &flotillav1.Request{Frame: encoded, Owner: commonOwner(c.frameState.parts)}
 	c.framing.commands = commandCount
@@ -96,13 +93,10 @@ func (r *Router) dropPart(now time.Time, part *Call, inDoubt bool) {
 	}
 }
 
-// hasDroppedParts reports whether a call is a frame whose request still has commands of parts that have ended.
-func (c *Call) hasDroppedParts() bool { return c.isFrame() && len(c.frameState.endedParts) > 0 }
-
 // skipDropped makes the next attempt of a frame skip the parts that were dropped. All commands keep their indexes,
 // because callers may ask for their outcome.
 func (c *Call) skipDropped() {
-	if !c.hasDroppedParts() || c.isUnframed() {
+	if !c.isFrame() || len(c.frameState.endedParts) == 0 {
 		return
 	}
 	skipped := make([]bool, c.framing.commands)
@@ -215,14 +209,11 @@ func (r *Router) dissolve(now time.Time, f *Call) {
 func (r *Router) refusedInFrame(now time.Time, c *Call) {
 	c.framing.parent = nil
 	r.leaveBatcher(now, c)
-	switch {
-	case c.isPreframed():
+	if c.isPreframed() {
 		r.finish(now, c, &flotillav1.Response{Compared: true, Frame: frame.Refusals(c.framing.commands)}, nil)
-	case c.Lane != nil:
-		r.requeue(now, c)
-	default:
-		r.start(now, c)
+		return
 	}
+	r.start(now, c)
 }
 
 // writeID identifies the write of a call. It is zero if neither the call nor its carrier has a number.
@@ -230,7 +221,7 @@ func (c *Call) writeID() WriteID {
 	switch f := c.carrier(); {
 	case f == nil && c.numbered:
 		return c.number.id()
-	case f != nil && f.numbered && (!f.isFrame() || f.isUnframed()):
+	case f != nil && f.numbered && !f.isFrame():
 		return f.number.id().withCommandIndex(allCommands)
 	case f != nil && f.numbered:
 		return f.number.id().withCommandIndex(c.framing.firstCommand)

@@ -74,8 +74,6 @@ type framing struct {
 	mustNotJoin bool
 	// answered is true if a part has received its results from its frame.
 	answered bool
-	// opCounts holds the number of operations of each command. Only belowlevel4.go uses it.
-	opCounts []int
 }
 
 // isPreframed reports whether the caller has encoded its commands in Request.Frame. Such a caller retries refused
@@ -127,9 +125,6 @@ func (c *Call) findLaneShards() {
 // A frame gets its sequence number in the shard of its first call. That must not be a shard that is known to be moving,
 // or all calls in the frame would wait for the move.
 func (r *Router) batcherOf(c *Call) *batcher {
-	if !r.levelAllowsBatching(c) {
-		return nil
-	}
 	kind, fits := r.kindInFrame(c)
 	for _, command := range frame.Commands(c.Request.GetFrame()) {
 		kind = command.Kind
@@ -176,52 +171,41 @@ func (r *Router) kindInFrame(c *Call) (kind frame.Kind, fits bool) {
 	return kind | frame.Programs, true
 }
 
-// addToFrame puts calls that have never been sent into a frame. If it returns false, it has not added them, and the
-// caller must send them singly. A preframed call that cannot join a frame ends with refusals, and the result is true.
-//
-// If there are several calls, they are a chain (see Router.extendChain), and are always added to the same frame.
-func (r *Router) addToFrame(now time.Time, calls ...*Call) bool {
-	first := calls[0]
-	b := r.batcherOf(first)
+// addToFrame puts a call that has never been sent into a frame. If it returns false, the caller must send it singly. A
+// preframed call that cannot join a frame ends with refusals, and the result is true.
+func (r *Router) addToFrame(now time.Time, c *Call) bool {
+	c.framing.mustNotJoin = true // A retry of the call is sent singly.
+	b := r.batcherOf(c)
 	if b == nil {
-		// Do not try again when the call is retried.
-		first.framing.mustNotJoin = true
-		if first.isPreframed() {
-			r.refusedInFrame(now, first)
+		if c.isPreframed() {
+			r.refusedInFrame(now, c)
 		}
-		return first.isPreframed()
+		return c.isPreframed()
 	}
-	commands, size := 0, 0
-	for _, c := range calls {
-		c.framing.batcher = b
-		c.framing.mustNotJoin = true
-		c.framing.commands = max(c.framing.commands, 1)
-		commands += c.framing.commands
-		size += c.bytesInFrame()
-	}
-	b.callCount += len(calls)
+	c.framing.batcher = b
+	c.framing.commands = max(c.framing.commands, 1)
+	b.callCount++
 	if b.callCount >= r.options.FrameCalls {
 		b.busyUntil = now.Add(frameWaitMax)
 	}
-	isBusy := now.Before(b.busyUntil) && r.hasFrames()
-	if !isBusy && len(calls) == 1 && !first.isPreframed() {
+	isBusy := now.Before(b.busyUntil)
+	if !isBusy && !c.isPreframed() {
 		return false
 	}
-	for b.openFrame != nil && !b.fits(b.openFrame.framing.commands+commands, b.openFrame.frameState.bytes+size) {
+	size := c.bytesInFrame()
+	for b.openFrame != nil && !b.fits(b.openFrame.framing.commands+c.framing.commands, b.openFrame.frameState.bytes+size) {
 		r.sendFrame(now, b)
 	}
 	if b.openFrame == nil {
-		b.openFrame = &Call{kind: first.kind, shard: first.shard, internal: true, callProgress: newProgress()}
+		b.openFrame = &Call{kind: c.kind, shard: c.shard, internal: true, callProgress: newProgress()}
 		b.openFrame.state = stateFilling
 		b.openFrame.frameState = &frameState{parts: make([]*Call, 0, b.lastPartCount)}
 		b.openFrame.framing.batcher = b
 		r.timers.set(b.openFrame, now.Add(frameWaitMax))
 	}
 	f := b.openFrame
-	for _, c := range calls {
-		f.addPart(c)
-	}
-	f.framing.commands += commands
+	f.addPart(c)
+	f.framing.commands += c.framing.commands
 	f.frameState.bytes += size
 	if !isBusy {
 		r.sendFrame(now, b)

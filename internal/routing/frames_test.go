@@ -6,7 +6,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
 	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -16,7 +15,6 @@ import (
 func busyBench(t *testing.T) (*bench, *flotillav1.Request) {
 	b := emptyBench(t)
 	m := testMap(10)
-	m.Level = protocol.Level4
 	b.r.options.FrameCalls = 1
 	b.do(func() { b.r.MapChanged(b.now, m) })
 	b.submit(put(0))
@@ -86,10 +84,7 @@ func TestCallsShareTheNextFrame(t *testing.T) {
 }
 
 func TestFewCallsNeedNoFrame(t *testing.T) {
-	b := emptyBench(t)
-	m := testMap(10)
-	m.Level = protocol.Level4
-	b.do(func() { b.r.MapChanged(b.now, m) })
+	b := newBench(t)
 	for range 3 {
 		for range frameCallsDefault - 1 {
 			b.submit(put(0))
@@ -102,14 +97,6 @@ func TestFewCallsNeedNoFrame(t *testing.T) {
 				t.Fatalf("sent %v, want one operation without a frame", s.Request)
 			}
 			b.expectSuccess()
-		}
-	}
-	// Nodes of release 0.3.0 do not support frames.
-	b = spreadBench(t)
-	for range 2 * frameCallsDefault {
-		b.submit(put(0))
-		if q := b.takeRequest(1); len(q.Frame) > 0 {
-			t.Fatal("a frame is sent below level 4")
 		}
 	}
 }
@@ -309,5 +296,44 @@ func TestASharedFrameOfProgramsNamesItsOwners(t *testing.T) {
 		if got := b.nextFrame(first).CommandOwners; !slices.Equal(got, want) {
 			t.Errorf("callers %v: got the owners %v, want %v", owners, got, want)
 		}
+	}
+}
+
+// TestARefusedCallKeepsItsPlaceInItsLane checks that the next call of a lane waits while a call that was refused in a
+// frame is sent again.
+func TestARefusedCallKeepsItsPlaceInItsLane(t *testing.T) {
+	b, first := busyBench(t)
+	lane := new(Lane)
+	refused := b.submitIn(lane, put(0))
+	b.submitIn(lane, put(0))
+	b.answer(b.nextFrame(first), flotillav1.Code_OK, answeredWith(0))
+	if q := b.takeRequest(1); !slices.Equal(q.Ops, refused.Request.Ops) {
+		t.Fatalf("sent %v, want the refused call by itself", q)
+	}
+	b.expectQuiet()
+}
+
+// TestASerialLaneSendsOperationsWithoutAFrame checks that a serial lane's operations are never framed. Its caller
+// submits operations only after the group has refused them in a frame.
+func TestASerialLaneSendsOperationsWithoutAFrame(t *testing.T) {
+	b, _ := busyBench(t)
+	c := b.submitIn(&Lane{Serial: true}, put(0))
+	if q := b.takeRequest(1); !slices.Equal(q.Ops, c.Request.Ops) {
+		t.Fatalf("sent %v, want the call by itself", q)
+	}
+}
+
+// TestAGivenUpCallIsNotSentUnderANewNumber covers a caller that has given up and asks for the outcome of its number. It
+// may learn that the write was not applied, so the write must not be sent again under another number.
+func TestAGivenUpCallIsNotSentUnderANewNumber(t *testing.T) {
+	b, first := busyBench(t)
+	b.submit(put(0))
+	givenUp := b.submit(put(0))
+	q := b.nextFrame(first)
+	b.do(func() { b.r.Cancel(b.now, givenUp, ReasonCancelled) })
+	b.expectFailure(ReasonCancelled, true /* mayHaveEffect */)
+	b.answer(q, flotillav1.Code_SESSION_EXPIRED)
+	if retry := b.takeRequest(1); retry.Session.ClientId == q.Session.ClientId || !slices.Equal(commandShards(retry), []int{0, -1}) {
+		t.Fatalf("sent %v in the session %v, want a new session, with the second command skipped", commandShards(retry), retry.Session)
 	}
 }

@@ -40,7 +40,6 @@ func (d *fuzzInput) number() uint64 {
 // lack members, and members may lack nodes.
 func (d *fuzzInput) shardMap() *shardmap.Map {
 	m := &shardmap.Map{ClusterID: "c", Revision: d.number()}
-	m.Level = uint32(m.Revision % 5)
 	for range []int{4, 4, 4, 8, 1}[d.byte()%5] {
 		m.Shards = append(m.Shards, shardmap.Assignment{Group: raft.GroupID(d.number()), Generation: shardmap.Generation(d.number())})
 	}

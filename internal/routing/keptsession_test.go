@@ -7,7 +7,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 func TestAWriteKeepsTheSessionOfItsCaller(t *testing.T) {
@@ -43,17 +42,4 @@ func TestAWriteKeepsTheSessionOfItsCaller(t *testing.T) {
 
 	submit(puts(0, 1))
 	b.expectFailure(ReasonCrossShard, false /* mayHaveEffect */)
-}
-
-func TestCheckedCommandsAreNotSentToEarlierReleases(t *testing.T) {
-	for _, run := range []*flotillav1.Run{{MustSucceed: true}, {DryRun: true}, {ReplyDigest: []byte("digest")}} {
-		b := emptyBench(t)
-		m := testMap(10)
-		m.Level = protocol.Level5
-		b.do(func() { b.r.MapChanged(b.now, m) })
-		b.submit(&flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}}})
-		if f := b.expectFailure(ReasonInvalid, false /* mayHaveEffect */); f.Message != protocol.CheckedCommandRefusal {
-			t.Errorf("%v is refused with %q", run, f.Message)
-		}
-	}
 }

@@ -10,9 +10,8 @@ import (
 )
 
 // Lane keeps the calls of one caller to the same shard in order. It has one request in
-// flight for each shard. Calls behind that request wait until it is answered. Small ones
-// then continue together, as a chain of commands in one frame or request. The
-// zero value is ready to use. A lane belongs to the Router that its calls are submitted to.
+// flight for each shard. Calls behind that request wait until it is answered.
+// The zero value is ready to use. A lane belongs to the Router that its calls are submitted to.
 //
 // If a write ends with an unknown outcome, it may still take effect. So before the next call starts, the lane closes
 // the write's number: it sends an Outcome request, after which the write can no longer be applied. For a transaction,
@@ -28,11 +27,10 @@ type Lane struct {
 
 // laneQueue holds a lane's calls to one shard.
 type laneQueue struct {
-	// calls is in submission order. A call is removed only when it and all earlier calls have ended, so a call that is
-	// refused in a frame keeps its position.
+	// calls is in submission order. A call is removed when it and all earlier calls have ended.
 	calls []*Call
-	// running is one call, a chain of calls in the same frame, or a request that closes a number.
-	running []*Call
+	// running is the call that has reached the front, or a request that closes a number. It is nil if the queue is idle.
+	running *Call
 	// unresolved are the numbers of writes that may still take effect although their
 	// caller has given up. They must be closed before the next call runs.
 	unresolved []*number
@@ -41,9 +39,6 @@ type laneQueue struct {
 // closingTimeout bounds one request that closes a number. If it fails and calls are
 // waiting, the lane tries again.
 const closingTimeout = 10 * time.Second
-
-// chainMax limits the calls of a chain, because if the group refuses one of them, all later ones are retried singly.
-const chainMax = 128
 
 // spareQueuesMax limits the queues that a router keeps for reuse.
 const spareQueuesMax = 4096
@@ -93,7 +88,7 @@ func (r *Router) newQueue() *laneQueue {
 // dropQueue removes a queue that is empty.
 func (r *Router) dropQueue(l *Lane, shard shardmap.ShardID, q *laneQueue) {
 	delete(l.queues, shard)
-	if len(r.spareQueues) < spareQueuesMax && cap(q.calls)+cap(q.running) <= 8 {
+	if len(r.spareQueues) < spareQueuesMax && cap(q.calls) <= 8 {
 		r.spareQueues = append(r.spareQueues, q)
 	}
 }
@@ -101,7 +96,7 @@ func (r *Router) dropQueue(l *Lane, shard shardmap.ShardID, q *laneQueue) {
 // startNextInAllQueues starts the next request in each idle queue of the call's shards.
 func (r *Router) startNextInAllQueues(now time.Time, c *Call) {
 	for _, shard := range c.laneShards {
-		if q := c.Lane.queues[shard]; q != nil && len(q.running) == 0 {
+		if q := c.Lane.queues[shard]; q != nil && q.running == nil {
 			r.startNext(now, c.Lane, shard, q)
 		}
 	}
@@ -133,10 +128,11 @@ func (r *Router) leaveLane(now time.Time, c *Call, f *Failure) {
 	for _, shard := range c.laneShards {
 		if !c.unqueued {
 			q := c.Lane.queues[shard]
-			if q == nil || !q.removeRunning(c) {
+			if q == nil || q.running != c {
 				// The call had not started in this queue. Router.startNext will skip it.
 				continue
 			}
+			q.running = nil
 			if c.kind == kindOutcome && c.internal && isNumberClosed(f) {
 				q.unresolved[0].finish()
 				q.unresolved = slices.Delete(q.unresolved, 0, 1)
@@ -149,24 +145,7 @@ func (r *Router) leaveLane(now time.Time, c *Call, f *Failure) {
 	r.startNextInAllQueues(now, c)
 }
 
-// requeue makes a call wait again after it was refused in a frame. The group has refused the rest of its chain too.
-func (r *Router) requeue(now time.Time, c *Call) {
-	c.state = stateHeld
-	c.frontCount = 0
-	c.Lane.queues[c.shard].removeRunning(c)
-	r.startNextInAllQueues(now, c)
-}
-
-// removeRunning removes a call from q.running, and reports whether it was there.
-func (q *laneQueue) removeRunning(c *Call) bool {
-	i := slices.Index(q.running, c)
-	if i >= 0 {
-		q.running = slices.Delete(q.running, i, i+1)
-	}
-	return i >= 0
-}
-
-// addUnresolved adds a number to q.unresolved. It ignores duplicates, because the calls of a chain share a number.
+// addUnresolved adds a number to q.unresolved. It ignores duplicates, because the calls in a frame share a number.
 func (q *laneQueue) addUnresolved(n *number) {
 	if !slices.ContainsFunc(q.unresolved, func(other *number) bool { return *other == *n }) {
 		q.unresolved = append(q.unresolved, n)
@@ -196,49 +175,12 @@ func (r *Router) startNext(now time.Time, l *Lane, shard shardmap.ShardID, q *la
 	default:
 		c = q.calls[0]
 	}
-	q.running = append(q.running, c)
+	q.running = c
 	c.frontCount++
-	switch {
-	case c.frontCount < len(c.laneShards):
-		// The call still waits in other queues.
-	case r.extendChain(q):
-		r.addToFrame(now, q.running...)
-	default:
+	if c.frontCount >= len(c.laneShards) { // Otherwise the call still waits in other queues.
 		r.start(now, c)
 	}
 }
-
-// extendChain appends to q.running the waiting calls that can share a frame with the call that is about to start. It
-// reports whether it added any. The group keeps a chain in order: if it refuses one call, it refuses the rest.
-func (r *Router) extendChain(q *laneQueue) bool {
-	first := q.running[0]
-	if len(q.calls) == 1 || !first.mayJoinChain() {
-		return false
-	}
-	b := r.batcherOf(first)
-	size := first.bytesInFrame()
-	ops := len(first.Request.GetOps())
-	if b == nil {
-		return false
-	}
-	for _, c := range q.calls[1:] {
-		if c.state == stateDone {
-			continue
-		}
-		size += c.bytesInFrame()
-		ops += len(c.Request.GetOps())
-		isFull := len(q.running) == chainMax || ops > r.chainOpsMax(first.kind) || !b.fits(1, size)
-		if isFull || !c.mayJoinChain() || r.batcherOf(c) != b {
-			break
-		}
-		q.running = append(q.running, c)
-	}
-	return len(q.running) > 1
-}
-
-// mayJoinChain reports whether a call is eligible for a chain. A preframed call is not, because it may wait in several
-// queues.
-func (c *Call) mayJoinChain() bool { return c.mayJoinFrame() && !c.isPreframed() }
 
 // newCloseCall returns an Outcome call that closes n. The call runs in the lane's queue for queueShard.
 func newCloseCall(now time.Time, l *Lane, queueShard shardmap.ShardID, n number) *Call {

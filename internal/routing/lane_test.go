@@ -125,7 +125,7 @@ func TestATransactionKeepsItsPlacesThroughAllAttempts(t *testing.T) {
 // TestAnUnknownTransactionIsClosedBeforeTheNextCall checks that the lane closes the transaction's number for each shard
 // of the home group.
 func TestAnUnknownTransactionIsClosedBeforeTheNextCall(t *testing.T) {
-	b := txnBench(t)
+	b := newBench(t)
 	lane := new(Lane)
 	c := b.submitIn(lane, puts(1, 3))
 	number := b.stepToNode(2, flotillav1.Txn_DECIDE).Session

@@ -119,12 +119,7 @@ func (r *Router) LinkUp(now time.Time, addr string) {
 	waiting := l.waitingCalls
 	l.waitingCalls = nil
 	for _, c := range waiting {
-		switch {
-		case c.state != stateLinking || c.attempt.link != l:
-		case c.hasDroppedParts():
-			// The frame has changed since its attempt was prepared.
-			r.start(now, c)
-		default:
+		if c.state == stateLinking && c.attempt.link == l {
 			r.emit(now, c, l)
 		}
 	}

@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
 	"github.com/flotilla-kv/flotilla/internal/protocol/localread"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -67,7 +66,6 @@ func TestReadsThatWaitTogetherGoToTheLocalReplica(t *testing.T) {
 func TestASmallReadIsLocalAtOnceButWaitsOnlyBriefly(t *testing.T) {
 	b := localBench(t)
 	m := testMap(11)
-	m.Level = protocol.Level4
 	b.do(func() { b.r.MapChanged(b.now, m) })
 	b.submit(get(0))
 	if !b.takeRequest(2).Nearby {

@@ -64,7 +64,7 @@ func TestAReadOfSeveralGroupsIsChecked(t *testing.T) {
 }
 
 func TestAReadOfOneGroupNeedsOneMessage(t *testing.T) {
-	b := txnBench(t)
+	b := newBench(t)
 	b.submit(gets(1, 3))
 	b.answer(b.takeRequest(2), flotillav1.Code_OK, withVersion(4, 1, 3))
 	if d := b.takeDelivery(); d.Failure != nil || len(d.Response.Results) != 2 {

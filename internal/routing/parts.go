@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -107,10 +106,10 @@ func valueBytes(results []*flotillav1.Result) (n int) {
 	return n
 }
 
-// exceededLimit says which limit of a feature level a request exceeds. It returns "" if it exceeds none.
-func exceededLimit(q *flotillav1.Request, level uint32) string {
-	opsMax, bytesMax := limits.RequestLimitsAt(level)
-	if len(q.GetPrograms()) > 0 && level >= protocol.Level3 {
+// exceededLimit says which limit a request exceeds. It returns "" if it exceeds none.
+func exceededLimit(q *flotillav1.Request) string {
+	opsMax, bytesMax := limits.RequestOpsMax, limits.RequestBytesMax
+	if len(q.GetPrograms()) > 0 {
 		// The request holds the changes made by Redis commands, which have their own limits.
 		opsMax, bytesMax = limits.CommandOpsMax, limits.CommandBytesMax
 	}

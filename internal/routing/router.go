@@ -2,15 +2,12 @@ package routing
 
 import (
 	"cmp"
-	"slices"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
-	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -22,8 +19,7 @@ type Options struct {
 	Rand func() uint64
 	// Births returns the creation time (the birth) for a new session, in unix milliseconds. If it is far from a group's
 	// time, the first write may take one more round trip: the group refuses the session, and answers with its own time.
-	// Groups of release 0.1.0 do not send their time, and refuse sessions from more than a minute ahead. Default:
-	// now.UnixMilli().
+	// Default: now.UnixMilli().
 	Births func(now time.Time) int64
 	// PreferNode is the node that follower and stale reads try first. 0 means all
 	// nodes in turn.
@@ -205,16 +201,12 @@ func (r *Router) Submit(now time.Time, c *Call) {
 
 // admit finds the call's shard, and starts the call or puts it into its lane.
 func (r *Router) admit(now time.Time, c *Call) {
-	// Check the limits here, because nodes of earlier releases would refuse the whole message.
+	// Do not send a large request that the group would refuse.
 	if c.Bytes > limits.EntryDataBytesMax {
-		if message := exceededLimit(c.Request, r.routes.current.Level); message != "" {
+		if message := exceededLimit(c.Request); message != "" {
 			r.refuse(now, c, ReasonInvalid, message)
 			return
 		}
-	}
-	if message := levelRefusal(c.Request, r.routes.current.Level); message != "" {
-		r.refuse(now, c, ReasonInvalid, message)
-		return
 	}
 	if c.isPreframed() {
 		r.admitFrame(now, c)
@@ -258,25 +250,6 @@ func (r *Router) admit(now time.Time, c *Call) {
 	r.begin(now, c)
 }
 
-// levelRefusal says why a request must not be sent at a feature level, or returns "". Nodes of an earlier release would
-// ignore a field on which the request depends.
-func levelRefusal(q *flotillav1.Request, level uint32) string {
-	switch {
-	case level >= protocol.Level6:
-	case scansBackwards(q):
-		return protocol.ReverseScanRefusal
-	case slices.ContainsFunc(q.GetOps(), wire.IsCheckedCommand):
-		return protocol.CheckedCommandRefusal
-	}
-	return ""
-}
-
-// scansBackwards reports whether a request has a scan in descending order.
-func scansBackwards(q *flotillav1.Request) bool {
-	isReverse := func(op *flotillav1.Op) bool { return op.GetScan().GetReverse() }
-	return slices.ContainsFunc(q.GetOps(), isReverse) || slices.ContainsFunc(q.GetOtherwise(), isReverse)
-}
-
 // begin starts a call, or puts it into its lane.
 func (r *Router) begin(now time.Time, c *Call) {
 	if c.Lane != nil {
@@ -292,9 +265,6 @@ func (r *Router) start(now time.Time, c *Call) {
 		if isNew := c.txn.parts == nil; !isNew || !r.bundler.add(now, c) {
 			r.startAttempt(now, c.txn)
 		}
-		return
-	}
-	if !r.adaptRequest(now, c) {
 		return
 	}
 	if c.mayJoinFrame() && r.addToFrame(now, c) {
@@ -550,7 +520,6 @@ func (r *Router) finish(now time.Time, c *Call, p *flotillav1.Response, f *Failu
 	r.untrack(c)
 	r.timers.remove(c)
 	c.state = stateDone
-	p = c.adaptResponse(p)
 	if c.party != nil {
 		r.handleStepEnd(now, c, p, f)
 		return

@@ -772,16 +772,6 @@ func TestAShardWithoutOwnerWaitsForTheMap(t *testing.T) {
 	b.takeRequest(1)
 }
 
-func TestKeysInDifferentShardsAreRefusedUntilTheUpgradeIsFinished(t *testing.T) {
-	b := newBench(t)
-	q := put(0)
-	q.Ops = append(q.Ops, put(1).Ops...)
-	b.submit(q)
-	if f := b.expectFailure(ReasonCrossShard, false /* mayHaveEffect */); !strings.Contains(f.Message, "flotilla upgrade finish") || !strings.Contains(f.Message, "{tag}") {
-		t.Errorf("the message is %q, want it to mention the upgrade and tags", f.Message)
-	}
-}
-
 func TestAShardThatDoesNotExistIsRefused(t *testing.T) {
 	b := newBench(t)
 	for _, shard := range []uint64{4, 1 << 63, 1<<64 - 1} {

@@ -26,7 +26,7 @@ type WriteID struct {
 const (
 	inFrameMarker = 0x1f << 59
 	commandShift  = 48
-	// allCommands replaces the index if all commands have the same outcome; see belowlevel4.go and bundles.go.
+	// allCommands replaces the index if all commands have the same outcome; see bundles.go.
 	allCommands = 0x7ff
 )
 

@@ -5,39 +5,14 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
 	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// chooseLevel chooses the cluster's feature level. Odd seeds get level 4. The others get level 2, level 3, or level 3
-// that rises to 4 during the run.
-func (s *simulation) chooseLevel(seed uint64) {
-	switch {
-	case seed%2 == 1:
-		s.level = protocol.Level4
-	case seed%6 == 2:
-		s.level = protocol.Level3
-	case seed%6 == 4:
-		s.levelRises = true
-		s.level = protocol.Level3
-		s.schedule(time.Duration(1000+s.random.IntN(6000))*time.Millisecond, func() {
-			s.level = protocol.Level4
-			s.schedule(s.shortDelay(), s.publishMap)
-		})
-	}
-}
-
-// checkAttempt checks that the cluster's level supports a request, and that all attempts of a number have the same
-// operations.
+// checkAttempt checks that all attempts of a number have the same operations.
 func (s *simulation) checkAttempt(q *flotillav1.Request) {
-	isEarlyFrame := len(q.Frame) > 0 && s.level < protocol.Level4
-	isEarlySpread := q.Spread && s.level < protocol.Level3
-	if isEarlyFrame || isEarlySpread {
-		s.t.Fatalf("sent %v at level %d", q, s.level)
-	}
 	n := simNumber{shardmap.ShardID(q.Shard), q.Session.GetClientId(), q.Session.GetSeq()}
 	sameValue := func(a, b *flotillav1.Op) bool { return string(a.GetPut().Value) == string(b.GetPut().Value) }
 	switch first := s.firstAttempts[n]; {
@@ -48,46 +23,14 @@ func (s *simulation) checkAttempt(q *flotillav1.Request) {
 	}
 }
 
-// choosesFrame decides whether the caller encodes a call as a frame itself. It picks some of the calls that feature
-// level 3 can run as one request.
-func (s *simulation) choosesFrame(c *simCall, q *flotillav1.Request) bool {
-	if s.levelRises && c.lane >= 0 {
-		// If the level rises while the call waits in its lane, it is sent as a frame, whose commands may be refused
-		// separately. The simulated caller does not retry those.
-		return false
-	}
-	shards := c.shards
-	if m := s.router.Map(); m == nil || m.Level != protocol.Level3 || len(q.Compares) > 0 || q.Follower {
+// choosesSpread decides whether the caller sends a call as a spread request. It picks half of those that allow it.
+func (s *simulation) choosesSpread(shards []shardmap.ShardID, q *flotillav1.Request) bool {
+	if s.router.Map() == nil || len(shards) == 1 || len(q.Compares) > 0 || q.Follower {
 		return false
 	}
 	owner := s.router.routes.owner
 	isInOtherGroup := func(id shardmap.ShardID) bool { return owner(id) != owner(shards[0]) }
-	return !slices.ContainsFunc(shards, isInOtherGroup) && (len(shards) > 1 || s.random.IntN(8) == 0)
-}
-
-// frameOf returns a request with a command for each operation of q.
-func (s *simulation) frameOf(c *simCall, q *flotillav1.Request) *flotillav1.Request {
-	head := frame.Head{HasSameCaller: true}
-	request := new(flotillav1.Request)
-	if c.isWrite {
-		head.Kind = frame.Writes
-	}
-	for i, op := range q.Ops {
-		head.Shard = uint32(c.shards[i])
-		request.Frame = wire.AppendCommand(request.Frame, head, op)
-	}
-	return request
-}
-
-// readAnswers decodes the response to a call's frame into results.
-func (s *simulation) readAnswers(c *simCall) {
-	p := c.delivery.Response
-	for answer, rest, ok := frame.CutAnswer(p.Frame); ok; answer, rest, ok = frame.CutAnswer(rest) {
-		p.Results, _ = wire.AppendResults(p.Results, answer)
-	}
-	if len(p.Results) != len(c.shards) {
-		s.t.Fatalf("%s has %d commands and the results %v", c.tag, len(c.shards), p.Results)
-	}
+	return !slices.ContainsFunc(shards, isInOtherGroup) && s.random.IntN(2) == 0
 }
 
 // applySpread is the state machine for a spread request that writes. A refusal closes its number.
@@ -161,9 +104,6 @@ func (s *simulation) runFrame(q *flotillav1.Request, group raft.GroupID) (answer
 			answers = order.Refuse(c.Head, answers)
 			continue
 		}
-		if c.HasSameCaller {
-			s.chainedCount++
-		}
 		if c.Kind == frame.Writes {
 			ops, _ := wire.AppendOps(nil, c)
 			shard.log = append(shard.log, string(ops[0].GetPut().GetValue()))
@@ -182,7 +122,6 @@ func (s *simulation) burst(firstID, n int) {
 	lane := s.random.IntN(3)
 	shard := s.anyShard()
 	isWrite := s.random.IntN(3) > 0
-	s.hadBursts = true
 	for i := range n {
 		s.schedule(time.Duration(i), func() { s.begin(firstID+i, lane, shard, isWrite != (s.random.IntN(6) == 0)) })
 	}

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -26,8 +25,7 @@ var (
 // change, shards move, responses get lost, proposals commit late, sessions expire, clocks jump, and the client crashes.
 // Connections break, and some requests on them still arrive.
 //
-// Some calls use several shards; see simtxn_test.go. Seeds differ in their feature level, which may rise during a run;
-// see simframes_test.go.
+// Some calls use several shards; see simtxn_test.go. For frames and spread requests, see simframes_test.go.
 func TestSimulation(t *testing.T) {
 	if *seedFlag != 0 {
 		simulate(t, *seedFlag)
@@ -48,8 +46,6 @@ type simCall struct {
 	isWrite bool
 	// compareFails is true if the call has a compare that does not hold.
 	compareFails bool
-	// isPreframed is true if the simulated caller has encoded the call's commands in Request.Frame.
-	isPreframed bool
 	// lane is the index of the call's lane, or -1.
 	lane   int
 	shards []shardmap.ShardID
@@ -116,11 +112,6 @@ type simulation struct {
 	extraDelay time.Duration
 	txns       simTxns
 
-	level      uint32
-	levelRises bool
-	hadBursts  bool
-	// chainedCount counts the commands that have run in one request after another command of their lane.
-	chainedCount int
 	// firstAttempts holds the first attempt of each number whose request has operations.
 	firstAttempts map[simNumber]*flotillav1.Request
 }
@@ -131,7 +122,6 @@ var simBegin = time.UnixMilli(1_700_000_000_000)
 
 func simulate(t *testing.T, seed uint64) {
 	s := newSimulation(t, seed)
-	s.chooseLevel(seed)
 	const calls, bursts, burstCalls = 250, 15, 6
 	for i := range calls {
 		s.schedule(time.Duration(s.random.IntN(8000))*time.Millisecond, func() { s.submit(i) })
@@ -187,7 +177,6 @@ func newSimulation(t *testing.T, seed uint64) *simulation {
 		lanes:       []*Lane{{}, {}, {}},
 		laneLengths: make(map[[2]int]int),
 		hostile:     true,
-		level:       protocol.Level2,
 		txns:        newSimTxns(),
 
 		firstAttempts: make(map[simNumber]*flotillav1.Request),
@@ -310,9 +299,6 @@ func (s *simulation) takeOutput() {
 		c.hasEnded = true
 		c.endedAt = s.now
 		c.delivery = d
-		if d.Failure == nil && c.isPreframed {
-			s.readAnswers(c)
-		}
 		s.trace("%s ended: %v, %+v", c.tag, d.Response, d.Failure)
 	}
 	if out.Refresh {
@@ -323,7 +309,6 @@ func (s *simulation) takeOutput() {
 func (s *simulation) publishMap() {
 	s.mapRevision++
 	m := testMap(s.mapRevision)
-	m.Level = s.level
 	for i, shard := range s.shards {
 		if s.chance(30) {
 			// The controller does not know about the shard's last move yet.
@@ -369,10 +354,7 @@ func (s *simulation) begin(i, lane int, shards []shardmap.ShardID, isWrite bool)
 	} else if c.lane < 0 {
 		q.Follower = s.random.IntN(2) == 0
 	}
-	c.isPreframed = s.choosesFrame(c, q)
-	if c.isPreframed {
-		q = s.frameOf(c, q)
-	}
+	q.Spread = s.choosesSpread(c.shards, q)
 	c.call = &Call{Request: q, Deadline: s.now.Add(time.Duration(200+s.random.IntN(6000)) * time.Millisecond), Owner: c}
 	if c.lane >= 0 {
 		c.lane += len(s.lanes) - 3
@@ -611,9 +593,6 @@ func (s *simulation) apply(shard *simShard, q *flotillav1.Request, group raft.Gr
 		return s.applySpread(shard, q, group)
 	}
 	p := shard.apply(q, s.groupTime(group))
-	if p.Code == flotillav1.Code_OK {
-		s.chainedCount += len(q.Ops) - 1
-	}
 	// The verdict ABORTED means that the number is closed.
 	p.Replayed = p.Replayed || p.Verdict == flotillav1.Txn_ABORTED
 	s.txns.recordState(s)
@@ -744,9 +723,6 @@ func (s *simulation) check() {
 	s.checkTxns()
 	if outcomes["ok"] < len(s.calls)/2 {
 		s.t.Errorf("the outcomes are %v, so fewer than half of the %d calls succeeded: the simulation tests nothing", outcomes, len(s.calls))
-	}
-	if s.hadBursts && s.chainedCount == 0 {
-		s.t.Error("no lane had a chain: the simulation tests nothing")
 	}
 	if s.router.Calls() != 0 || len(s.router.inFlight) != 0 {
 		s.t.Errorf("%d calls and %d attempts are left", s.router.Calls(), len(s.router.inFlight))

@@ -4,7 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -21,21 +20,10 @@ func (r *Router) admitSpread(now time.Time, c *Call) {
 		return
 	}
 	c.shard = c.laneShards[len(c.laneShards)-1]
-	if message := r.spreadRefusal(c); message != "" {
-		r.refuse(now, c, ReasonInvalid, message)
+	group := r.routes.owner(c.shard)
+	if slices.ContainsFunc(c.laneShards, func(s shardmap.ShardID) bool { return r.routes.owner(s) != group }) {
+		r.refuse(now, c, ReasonInvalid, "the keys of a spread request are in several groups")
 		return
 	}
 	r.begin(now, c)
-}
-
-// spreadRefusal says why no single group can serve all shards of a call. It returns "" if one can.
-func (r *Router) spreadRefusal(c *Call) string {
-	group := r.routes.owner(c.shard)
-	switch {
-	case c.Request.GetSpread() && r.routes.current.Level < protocol.Level3:
-		return "a spread request needs feature level 3"
-	case slices.ContainsFunc(c.laneShards, func(s shardmap.ShardID) bool { return r.routes.owner(s) != group }):
-		return "the keys of a spread request are in several groups"
-	}
-	return ""
 }

@@ -83,7 +83,7 @@ func TestAFetchIsStaleOnlyIfTheCheckSeesEveryChange(t *testing.T) {
 		b.submit(q)
 		b.takeFetches(0, 0)
 	}
-	b = txnBench(t)
+	b = newBench(t)
 	b.submit(gets(1, 3)) // They are in one group.
 	b.expectStaleness(b.takeRequest(2), 0)
 }

@@ -8,7 +8,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -107,7 +106,7 @@ func (t *transaction) participants() []*party { return t.parties[:len(t.parties)
 // admitTransaction admits a call whose keys are not all in one shard.
 func (r *Router) admitTransaction(now time.Time, c *Call) {
 	shards, ok := appendTxnShards(c.laneShardsBuf[:0], c.Request, r.routes.sharding())
-	limitMessage := exceededLimit(c.Request, r.routes.current.Level)
+	limitMessage := exceededLimit(c.Request)
 	switch {
 	case len(shards) == 0 || c.kind == kindOutcome:
 		r.refuse(now, c, ReasonInvalid, noShardMessage(c.Request.GetShard(), len(r.routes.owners)))
@@ -117,9 +116,6 @@ func (r *Router) admitTransaction(now time.Time, c *Call) {
 		return
 	case !ok:
 		r.refuse(now, c, ReasonCrossShard, "a scan or clear cannot be part of a transaction on several shards")
-		return
-	case r.routes.current.Level < protocol.Level2:
-		r.refuse(now, c, ReasonCrossShard, "the cluster must first finish its upgrade (flotilla upgrade finish); until then, give the keys a common {tag}")
 		return
 	case limitMessage != "":
 		r.refuse(now, c, ReasonInvalid, limitMessage)

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/localread"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -14,7 +13,6 @@ import (
 // zonedMap is like testMap, with zones. Each letter of zones is the zone of one node.
 func zonedMap(revision uint64, zones string) *shardmap.Map {
 	m := testMap(revision)
-	m.Level = protocol.Level3
 	for i := range m.Nodes {
 		m.Nodes[i].Zone = zones[i : i+1]
 	}
@@ -96,8 +94,7 @@ func TestWhichReadsStayInTheZone(t *testing.T) {
 			b.submit(put(0))
 			b.takeRequest(1)
 			b.submit(c.q)
-			// The router must not turn a local read into a follower read. A follower of release 0.3.0 would answer that
-			// even if the key has just expired.
+			// The router must not turn a local read into a follower read.
 			if q := b.takeRequest(c.node); q.Nearby != c.nearby || q.Follower != c.q.Follower {
 				t.Errorf("sent %v, want Nearby %t and an unchanged Follower", q, c.nearby)
 			}

@@ -41,7 +41,6 @@
 //   - page: a part of a large collection or string, or of a shard's copy.
 //   - moment: a reading of a group's hybrid logical clock.
 //   - home: the group that decides a transaction on several groups.
-//   - chain: the calls of one lane that are sent together.
 //   - basis: what a batch has read, and must still be unchanged when the batch is applied.
 //   - intent: the writes that a participant of a transaction stores until it learns the decision.
 //   - witness: another replica that confirms the data of a snapshot or patch.

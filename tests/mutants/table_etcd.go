@@ -49,7 +49,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-put-and-delete-in-one-revision",
 			breaks:  "no key changes twice in a revision",
-			changes: in("internal/etcd/store/txncheck.go", "if !s.isOpenEnded() {", "if false {"),
+			changes: in("internal/etcd/store/txncheck.go", "if !s.isOpenEnded() && puts", "if false && puts"),
 			killers: by(store, "TestErrors"),
 		},
 		{

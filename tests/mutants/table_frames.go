@@ -170,24 +170,6 @@ func frameMutants() []*mutant {
 			changes: in("internal/routing/lane.go", "c.number.borrowed = true", "c.number.borrowed = false"),
 			killers: by(routing, "TestALaneClosesTheNumberOfAFrame"),
 		},
-		{
-			name:    "chain-overtakes-a-refused-call",
-			breaks:  "the calls of a lane take effect in order, even within a frame",
-			changes: in(parts, "HasSameCaller: followsInChain}", "HasSameCaller: followsInChain && false}"),
-			killers: by(routing, "TestSimulation"),
-		},
-		{
-			name:    "chain-sends-its-refused-calls-at-once",
-			breaks:  "the calls of a lane take effect in order, even after the group has refused them",
-			changes: in(parts, "case c.Lane != nil:", "case false:"),
-			killers: by(routing, "TestTheRefusedCallsOfAChainGoOnInOrder"),
-		},
-		{
-			name:    "chain-ends-after-its-first-call",
-			breaks:  "a lane has at most one request in flight for each shard",
-			changes: in("internal/routing/lane.go", "slices.Delete(q.running, i, i+1)", "q.running[:0]"),
-			killers: by(routing, "TestACallOfAChainEndsAtItsOwnDeadline"),
-		},
 	}
 }
 
@@ -225,30 +207,6 @@ func spreadMutants() []*mutant {
 			breaks:  `an answer says "no effect" only if no attempt had one`,
 			changes: in("internal/routing/router.go", "flotillav1.Code_INVALID && p.GetReplayed():", "flotillav1.Code_INVALID:"),
 			killers: by(routing, "TestARefusedSpreadRequestHasNoEffect"),
-		},
-		{
-			name:    "unframed-chain-keeps-ended-calls",
-			breaks:  `a write that got the answer "no effect" has none`,
-			changes: in("internal/routing/belowlevel4.go", "if c.mustRepack() {", "if false {"),
-			killers: by(routing, "TestAnUnframedChainWithoutEffectLosesItsEndedCalls"),
-		},
-		{
-			name:    "unframed-chain-keeps-calls-that-end-while-it-connects",
-			breaks:  `a write that got the answer "no effect" has none`,
-			changes: in("internal/routing/links.go", "case c.hasDroppedParts():", "case false:"),
-			killers: by(routing, "TestAnUnframedChainLosesCallsThatEndWhileItConnects"),
-		},
-		{
-			name:    "unframed-chain-with-unknown-outcome-is-repacked",
-			breaks:  "a write takes effect at most once",
-			changes: in("internal/routing/belowlevel4.go", " && !c.history.mayHaveEffect", ""),
-			killers: by(routing, "TestSimulation"),
-		},
-		{
-			name:    "unframed-chain-merges-conditional-writes",
-			breaks:  "the result of a write says whether its own condition held",
-			changes: in("internal/routing/belowlevel4.go", "ContainsFunc(c.Request.GetOps(), isConditional)", "ContainsFunc(c.Request.GetOps()[:0], isConditional)"),
-			killers: by(routing, "TestOperationsExcludedFromAnUnframedChain"),
 		},
 		{
 			name:    "serial-lane-forgets-unknown-writes",

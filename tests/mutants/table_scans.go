@@ -134,7 +134,7 @@ func scanMutants() []*mutant {
 		{
 			name:    "collection-cursor-stays-long",
 			breaks:  "the cursors of collections have 31 bits",
-			changes: in("internal/redis/commands/scan.go", "if c.Level >= protocol.Level8 {", "if c.Level > protocol.Level8 {"),
+			changes: in("internal/redis/commands/scan.go", "keyspace.ShortCursor(cursor)", "cursor"),
 			killers: by("./internal/redis/commands", "TestCursorsOfCollections"),
 		},
 		{

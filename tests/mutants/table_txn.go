@@ -242,7 +242,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "transaction-starts-when-first-in-only-one-shard",
 			breaks:  "a transaction starts only when it is first in line in all its shards",
-			changes: in("internal/routing/lane.go", "case c.frontCount < len(c.laneShards):", "case c.frontCount != 1:"),
+			changes: in("internal/routing/lane.go", "if c.frontCount >= len(c.laneShards) {", "if c.frontCount == 1 {"),
 			killers: by(routing, "TestATransactionWaitsUntilItIsFirstInAllItsShards"),
 		},
 		{

@@ -144,15 +144,6 @@ func TestASlowSubscriberMissesMessages(t *testing.T) {
 	})
 }
 
-// TestSubscribePassesOldNodesBy checks that Subscribe skips nodes of release 0.3.0, which lack the service.
-func TestSubscribePassesOldNodesBy(t *testing.T) {
-	t.Parallel()
-	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Bootstrap(nodes, cluster.Shape{Shards: shards, Groups: 1})
-		wantFailsOnlyIfAllRefuse(t, c, status.Error(codes.Unimplemented, "unknown service"), client.ErrInvalid)
-	})
-}
-
 // TestADenialCountsOnlyIfNoNodeAccepts checks that Subscribe tries other nodes after a denial, because some nodes may
 // not know the user yet.
 func TestADenialCountsOnlyIfNoNodeAccepts(t *testing.T) {

@@ -16,7 +16,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
@@ -212,7 +211,7 @@ func tryCommand(run *flotillav1.Run) string {
 	space := keyspace.New(keyspace.EmptySource{}, 1)
 	space.AllowLargeStrings()
 	space.Select(int(run.Database))
-	env := &commands.Env{Space: space, Random: rand.New(rand.NewPCG(0, 0)), Level: protocol.Level4, Replays: true}
+	env := &commands.Env{Space: space, Random: rand.New(rand.NewPCG(0, 0)), Replays: true}
 	r := commands.Run(env, run.Args)
 	for _, prefix := range []string{syntax.ErrSyntax, reply.UnsupportedPrefix, "ERR wrong number", "ERR DB index",
 		"ERR Invalid stream ID", "ERR DUMP payload", "ERR Bad data format"} {

@@ -11,7 +11,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 
@@ -46,7 +45,7 @@ func (c mixedCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Respon
 		virtual.EmptyCluster{}.Submit(q, done)
 		return
 	}
-	env := &commands.Env{Space: keyspace.New(c, 0), Random: rand.New(rand.NewPCG(1, 1)), Level: protocol.Level3}
+	env := &commands.Env{Space: keyspace.New(c, 0), Random: rand.New(rand.NewPCG(1, 1))}
 	r := store.Run(env, args)
 	done(&flotillav1.Response{Results: []*flotillav1.Result{{Value: r.Append(nil)}}}, nil)
 }

@@ -44,7 +44,7 @@ func (c *fakeCluster) withHistory(history *fakeHistory) {
 	}
 }
 
-// read answers a query for events. It ignores the query's Only field, as release 0.3.0 does.
+// read answers a query for events. It ignores the query's Only field.
 func (h *fakeHistory) read(q *store.EventsQuery) *store.Events {
 	a := &store.Events{ID: 1, Revision: int64(len(h.revisions) - 1), Next: q.From, Skip: q.Skip}
 	h.reads++

@@ -7,10 +7,8 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
-	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
@@ -55,26 +53,6 @@ func TestRepeatedKeepAlivesShareARenewal(t *testing.T) {
 		c.locked(func() {}) // Synchronize with the goroutines that have appended to writes.
 		if fmt.Sprint(writes) != fmt.Sprint([]int{store.RenewalsMax, 10}) {
 			c.Errorf("the writes have renewed %v leases, want RenewalsMax and then 10", writes)
-		}
-	})
-}
-
-// TestKeepAlivesAtAnOldLeader checks the fallback for release 0.3.0, which cannot renew several leases in one
-// operation.
-func TestKeepAlivesAtAnOldLeader(t *testing.T) {
-	withPort(t, func(c *fakeCluster) {
-		c.intercept = func(op string, request []byte) (reply.Reply, bool) {
-			q := new(pb.LeaseKeepAliveRequest)
-			if op != "keepalive" || proto.Unmarshal(request, q) != nil {
-				return reply.Error("12 the leader does not know this operation"), true
-			}
-			args, _ := encode(&pb.LeaseKeepAliveResponse{Header: store.Header(1, 2), ID: q.ID, TTL: 10 * q.ID})
-			return reply.Bulk(args[3]), true
-		}
-		a, err := virtual.Etcd{Cluster: c, Name: "a"}.KeepAlive(c.Context(), []int64{3, 0, 1})
-		// The result has the etcd's ID, its revision, and the TTL of each lease.
-		if err != nil || fmt.Sprint(*a) != "{1 2 [30 0 10]}" {
-			c.Errorf("KeepAlive returned %v and the error %v, want {1 2 [30 0 10]}", a, err)
 		}
 	})
 }

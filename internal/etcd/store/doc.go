@@ -16,9 +16,7 @@
 //	l LEASE          time to live, and when the lease ends
 //	d TIME LEASE     the leases in the order in which they end
 //	a LEASE KEY      the keys of a lease
-//	s SIZE KEY POS   a shortcut into the history of a key, from feature level 5 on; see shortcut.go
-//
-// The feature level is a cluster-wide number that says which formats nodes may write. It rises after an upgrade.
+//	s SIZE KEY POS   a shortcut into the history of a key; see shortcut.go
 //
 // The second map is the history. It stores each change under its position: the revision, and a sequence number within
 // that revision. Each change links to the previous change of the same key. These links are used to read old revisions

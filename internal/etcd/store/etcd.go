@@ -27,9 +27,6 @@ type etcd struct {
 	changeCount uint32
 	// responseBytesLeft is how many more bytes of keys and values the response may contain.
 	responseBytesLeft int
-
-	// level is the cluster's feature level.
-	level uint32
 }
 
 // head is the metadata of a virtual etcd.
@@ -60,8 +57,7 @@ func (h *head) numbers(sweptNumber *int64) [13]*int64 {
 		&h.MaxBytes, &h.MaxRequestBytes, &h.MaxWatches, &h.MaxRate, (*int64)(&h.ProgressInterval)}
 }
 
-// laterNumbers returns the fields that are stored after those of numbers. Zeros at the end are not stored. All but the
-// first are 0 below feature level 8, because a leader of an earlier release would drop them.
+// laterNumbers returns the fields that are stored after those of numbers. Zeros at the end are not stored.
 func (h *head) laterNumbers() []*int64 {
 	return []*int64{&h.importedAt, &h.MaxTxnOps, &h.KeepRevisions, &h.compactTo, &h.compactAt, &h.heldUntil}
 }

@@ -11,7 +11,7 @@ import (
 // EventsQuery asks for the changes of a range of keys.
 type EventsQuery struct {
 	Key, End []byte
-	// Only, if not empty, restricts the query to these subranges. See SetRanges. Release 0.3.0 ignores it.
+	// Only, if not empty, restricts the query to these subranges. See SetRanges.
 	Only []Bounds `json:",omitempty"`
 	// From is the first revision to read.
 	From int64

@@ -15,13 +15,12 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 
 // The operations. Their names must not change, because nodes of different releases exchange them. TxnOp chooses between
-// Txn and ReadTxn. KeepAlives was added in release 0.4.0, DropIf in 0.5.0, and Hold in 0.8.0.
+// Txn and ReadTxn.
 var (
 	Range      = define("range", readOnly, (*etcd).runRange)
 	Put        = define("put", quick, (*etcd).runPut)
@@ -121,8 +120,8 @@ func (o Op[Q, A]) Response(r reply.Reply) (*A, error) {
 		number, message, _ := strings.Cut(r.Text, " ")
 		code, err := strconv.ParseUint(number, 10, 8)
 		if err != nil {
-			// An error without a code means that the leader does not know the command.
-			return nil, errLevel
+			// The leader has refused the command without running it.
+			return nil, status.Error(codes.FailedPrecondition, r.Text)
 		}
 		return nil, status.Error(codes.Code(code), message)
 	}
@@ -176,8 +175,6 @@ func RunsOnFullDisk(args [][]byte) bool {
 	return operations[string(args[2])].flags&runsWhenFull != 0
 }
 
-var errLevel = status.Error(codes.FailedPrecondition, "virtual etcds need feature level 3: upgrade all nodes, and then run flotilla upgrade finish")
-
 // Run runs a command that Op.Args has made. If the reply is an error, nothing has changed.
 func Run(env *commands.Env, args [][]byte) reply.Reply {
 	return replyOf(run(env, args[1], operations[string(args[2])], args[3]))
@@ -193,10 +190,7 @@ func replyOf(response []byte, err error) reply.Reply {
 
 func run(env *commands.Env, key []byte, op operation, request []byte) ([]byte, error) {
 	name, isEtcdKey := NameOf(string(key))
-	switch {
-	case env.Level < protocol.Level3:
-		return nil, errLevel
-	case op.run == nil || !isEtcdKey:
+	if op.run == nil || !isEtcdKey {
 		return nil, status.Error(codes.Unimplemented, "the leader does not know this operation")
 	}
 	e := newEtcd(env, env.Space.Key(key))
@@ -244,7 +238,7 @@ func (e *etcd) finishWrite(addedBytes int) {
 func newEtcd(env *commands.Env, key *keyspace.Key) *etcd {
 	env.Space.GuardEtcds(false)
 	return &etcd{space: env.Space, key: key, now: env.Space.Now(), leaderSinceMs: env.LeadsSince, random: env.Random,
-		responseBytesLeft: limits.ProgramResultBytesMax, level: env.Level}
+		responseBytesLeft: limits.ProgramResultBytesMax}
 }
 
 // Sweep revokes expired leases, makes a planned compaction, and removes compacted history. It returns false if the key is

@@ -8,18 +8,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
-
-// newWorldAtLevel8 is like newWorld, for settings that need that level.
-func newWorldAtLevel8(t testing.TB, s Settings) *world {
-	w := newWorld(t, Settings{})
-	w.commit()
-	w.level = protocol.Level8
-	must(w, Configure, &s)
-	return w
-}
 
 // putTimes overwrites a key without letting time pass.
 func (w *world) putTimes(count, size int) {
@@ -48,7 +37,7 @@ func (w *world) expectCompacted(want int64) {
 }
 
 func TestAnEtcdCompactsItselfAfterADelay(t *testing.T) {
-	w := newWorldAtLevel8(t, Settings{KeepRevisions: 16})
+	w := newWorld(t, Settings{KeepRevisions: 16})
 	w.putTimes(17, 1000)
 	if w.nextSweepAt() != 0 {
 		t.Fatal("a compaction is planned for a history that is hardly too long")
@@ -83,7 +72,7 @@ func TestAPlannedCompactionGivesWay(t *testing.T) {
 		}, 90},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorldAtLevel8(t, Settings{KeepRevisions: 10})
+			w := newWorld(t, Settings{KeepRevisions: 10})
 			w.putTimes(99, 1)
 			c.intervene(w)
 			w.settle()
@@ -96,7 +85,7 @@ func TestAPlannedCompactionGivesWay(t *testing.T) {
 // sweep helps.
 func TestNoWriterFillsAnEtcdThatCompactsItself(t *testing.T) {
 	for _, c := range []struct{ writes, keys, size, limitMiB int }{{3000, 1, 1000, 1}, {40, 1, 100_000, 1}, {40, 1000, 40, 1}, {20, 100, 40_000, 32}} {
-		w := newWorldAtLevel8(t, Settings{MaxBytes: int64(c.limitMiB) << 20, MaxRequestBytes: RequestBytesMax, KeepRevisions: 3, MaxTxnOps: 1000})
+		w := newWorld(t, Settings{MaxBytes: int64(c.limitMiB) << 20, MaxRequestBytes: RequestBytesMax, KeepRevisions: 3, MaxTxnOps: 1000})
 		w.commit()
 		w.fetched = make(map[string]bool)
 		must(w, Hold, &HeldRevision{Revision: 1})
@@ -119,7 +108,7 @@ func TestNoWriterFillsAnEtcdThatCompactsItself(t *testing.T) {
 }
 
 func TestAFullEtcdRecoversInSmallSteps(t *testing.T) {
-	w := newWorldAtLevel8(t, Settings{MaxBytes: 1 << 20})
+	w := newWorld(t, Settings{MaxBytes: 1 << 20})
 	q := &pb.PutRequest{Key: []byte("k"), Value: make([]byte, 100)}
 	for err := error(nil); !errors.Is(err, rpctypes.ErrGRPCNoSpace); {
 		_, err = do(w, Put, q)
@@ -142,7 +131,7 @@ func TestAFullEtcdRecoversInSmallSteps(t *testing.T) {
 }
 
 func TestExpiredLeasesCountAsRevisionsToCompact(t *testing.T) {
-	w := newWorldAtLevel8(t, Settings{KeepRevisions: 1})
+	w := newWorld(t, Settings{KeepRevisions: 1})
 	for id := int64(1); id <= 10; id++ {
 		must(w, Grant, &pb.LeaseGrantRequest{ID: id, TTL: 600})
 		must(w, Put, &pb.PutRequest{Key: fmt.Append(nil, id), Lease: id})
@@ -152,7 +141,7 @@ func TestExpiredLeasesCountAsRevisionsToCompact(t *testing.T) {
 }
 
 func TestARestoredEtcdKeepsItsSettings(t *testing.T) {
-	w := newWorldAtLevel8(t, Settings{KeepRevisions: 5, MaxTxnOps: 200})
+	w := newWorld(t, Settings{KeepRevisions: 5, MaxTxnOps: 200})
 	w.putTimes(20, 1)
 	want := w.info().Settings
 	w.commit()
@@ -169,7 +158,7 @@ func TestARestoredEtcdKeepsItsSettings(t *testing.T) {
 }
 
 func TestAnEtcdThatStaysShortOfSpaceBecomesIdle(t *testing.T) {
-	w := newWorldAtLevel8(t, Settings{MaxBytes: 100_000, KeepRevisions: 1})
+	w := newWorld(t, Settings{MaxBytes: 100_000, KeepRevisions: 1})
 	w.putTimes(8, 1)
 	w.put("large", make([]byte, 90_000))
 	w.settle()
@@ -179,7 +168,7 @@ func TestAnEtcdThatStaysShortOfSpaceBecomesIdle(t *testing.T) {
 // TestAnEtcdWithRoomLeftKeepsItsDelays fills most of an etcd with keys that no compaction can free.
 func TestAnEtcdWithRoomLeftKeepsItsDelays(t *testing.T) {
 	for _, keep := range []int64{0, 1} {
-		w := newWorldAtLevel8(t, Settings{MaxBytes: 1 << 20, MaxRequestBytes: 20_000, KeepRevisions: keep})
+		w := newWorld(t, Settings{MaxBytes: 1 << 20, MaxRequestBytes: 20_000, KeepRevisions: keep})
 		for i := range 85 {
 			w.put(fmt.Sprint(i), make([]byte, 10_000))
 		}
@@ -199,7 +188,7 @@ func TestAnEtcdWithRoomLeftKeepsItsDelays(t *testing.T) {
 
 // TestOverlappingReadsDoNotStopCompactions lets a read begin every 10 seconds and last a minute.
 func TestOverlappingReadsDoNotStopCompactions(t *testing.T) {
-	w := newWorldAtLevel8(t, Settings{KeepRevisions: 1})
+	w := newWorld(t, Settings{KeepRevisions: 1})
 	var readRevisions []int64
 	for range 30 {
 		readRevisions = append(readRevisions[max(0, len(readRevisions)-5):], w.info().Revision)
@@ -218,7 +207,7 @@ func TestOverlappingReadsDoNotStopCompactions(t *testing.T) {
 }
 
 func TestAPendingSweepDoesNotLetAWriterFillAnEtcd(t *testing.T) {
-	w := newWorldAtLevel8(t, Settings{MaxBytes: 1 << 20, KeepRevisions: 1})
+	w := newWorld(t, Settings{MaxBytes: 1 << 20, KeepRevisions: 1})
 	w.putTimes(5, 1)
 	w.advance(compactAfterMs)
 	w.putTimes(10, 240_000)
@@ -227,7 +216,7 @@ func TestAPendingSweepDoesNotLetAWriterFillAnEtcd(t *testing.T) {
 // TestAHurriedSweepLeavesNoDeletionsBehind extends a sweep that has stopped in the middle of its last revision.
 func TestAHurriedSweepLeavesNoDeletionsBehind(t *testing.T) {
 	setForTest(t, &sweepRoundsMax, 1)
-	w := newWorldAtLevel8(t, Settings{MaxTxnOps: 1000})
+	w := newWorld(t, Settings{MaxTxnOps: 1000})
 	must(w, Txn, txnOfSize(3*sweptChangesMax))
 	revision := must(w, Delete, &pb.DeleteRangeRequest{Key: everything, RangeEnd: everything}).Header.Revision
 	must(w, Compact, &pb.CompactionRequest{Revision: revision})

@@ -6,8 +6,6 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // Settings are the limits of a virtual etcd. In a request, a field that is 0 keeps its current value.
@@ -49,16 +47,6 @@ const (
 // TxnOpsLimit returns the limit on the compares of a transaction, and on the operations in each of its branches.
 func (s Settings) TxnOpsLimit() int64 { return cmp.Or(s.MaxTxnOps, txnOpsDefault) }
 
-// CheckLevel returns an error if a request with these settings needs a higher feature level. Its sender must check this
-// too, because a leader of release 0.7.0 ignores the settings that it does not know.
-func (s Settings) CheckLevel(level uint32) error {
-	if level >= protocol.Level8 || (s.MaxTxnOps == 0 && s.KeepRevisions <= 0) {
-		return nil
-	}
-	return status.Error(codes.FailedPrecondition,
-		"--max-txn-ops and --keep-revisions need feature level 8: upgrade all nodes, and then run flotilla upgrade finish")
-}
-
 // changedBy returns the settings after the request q.
 func (s Settings) changedBy(q *Settings) Settings {
 	s.MaxBytes = cmp.Or(q.MaxBytes, s.MaxBytes)
@@ -90,7 +78,7 @@ func (s Settings) check() error {
 
 func (e *etcd) runConfigure(q *Settings) (*Info, error) {
 	s := e.changedBy(q)
-	if err := cmp.Or(q.CheckLevel(e.level), s.check()); err != nil {
+	if err := s.check(); err != nil {
 		return nil, err
 	}
 	e.Settings = s

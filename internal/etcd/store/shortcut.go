@@ -4,13 +4,12 @@ import (
 	"encoding/binary"
 
 	"github.com/cespare/xxhash/v2"
-
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // Each change of a key links to the previous one. If a read of an old revision followed the whole chain, it would
 // load every later value of the key. So the index has shortcuts to some of the changes, and the read starts at the
-// first shortcut after its revision. A missing shortcut only makes the read follow more links.
+// first shortcut after its revision. A missing shortcut only makes the read follow more links. Histories that were
+// stored below feature level 5 have none.
 const (
 	// shortcutEvery is the average number of small changes of a key from one shortcut to the next.
 	shortcutEvery = 16
@@ -31,10 +30,9 @@ func needsShortcut(p historyPosition, bytes int) bool {
 	return bytes > shortcutBytes || xxhash.Sum64(p.key())%shortcutEvery == 0
 }
 
-// addShortcut adds a shortcut to a new change, if it needs one. The first change of a key never does. Below feature
-// level 5 no shortcuts are written, because the sweeps of an older release would not remove them.
+// addShortcut adds a shortcut to a new change, if it needs one. The first change of a key never does.
 func (e *etcd) addShortcut(c *change) {
-	if e.level >= protocol.Level5 && c.previous.revision != 0 && needsShortcut(c.position, len(c.value)) {
+	if c.previous.revision != 0 && needsShortcut(c.position, len(c.value)) {
 		e.index.Put(shortcutKey(c.key, c.position), nil)
 	}
 }

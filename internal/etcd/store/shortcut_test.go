@@ -4,8 +4,6 @@ import (
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // TestOldRevisionsSkipLaterChanges checks that a read loads only a small part of a key's history, and that a
@@ -51,14 +49,29 @@ func TestOldRevisionsSkipLaterChanges(t *testing.T) {
 	}
 }
 
-func TestShortcutsNeedLevel5(t *testing.T) {
+// Histories that were stored below feature level 5 have no shortcuts.
+func TestOldRevisionsCanBeReadWithoutShortcuts(t *testing.T) {
 	w := newWorld(t, Settings{})
-	w.commit()
-	w.level = protocol.Level4
-	for range 3 {
-		w.put("k", make([]byte, shortcutBytes+1))
+	const puts = 3
+	for i := range puts {
+		w.put("k", make([]byte, shortcutBytes+1+i))
 	}
-	if index, _ := w.env().Space.Key([]byte(Key(testName))).Tables().Maps(); index.Len() != 1 {
-		t.Errorf("the index has %d entries for one key, want 1 and no shortcuts", index.Len())
+	env := w.env()
+	e := newEtcd(env, env.Space.Key([]byte(Key(testName))))
+	e.open()
+	for i := range puts {
+		e.index.Delete(shortcutKey([]byte("k"), historyPosition{revision: e.revision - int64(i)}))
+	}
+	if e.index.Len() != 1 {
+		t.Fatalf("the index has %d entries for one key, want 1 and no shortcuts", e.index.Len())
+	}
+	firstRevision := e.revision - puts + 1
+	e.save()
+	w.commit()
+	for i := range puts {
+		a := must(w, Range, &pb.RangeRequest{Key: []byte("k"), Revision: firstRevision + int64(i)})
+		if got, want := len(a.Kvs[0].Value), shortcutBytes+1+i; got != want {
+			t.Errorf("put %d has %d bytes, want %d", i, got, want)
+		}
 	}
 }

@@ -5,7 +5,6 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 
@@ -27,7 +26,7 @@ func (k oneKey) Load(name []byte) (keyspace.Stored, bool, error) {
 
 // env returns a deterministic environment for operations on the key.
 func (k oneKey) env() *commands.Env {
-	env := &commands.Env{Space: keyspace.New(k, 0), Random: rand.New(rand.NewPCG(1, 1)), Level: protocol.Level3}
+	env := &commands.Env{Space: keyspace.New(k, 0), Random: rand.New(rand.NewPCG(1, 1))}
 	env.Space.DrawIDs(env.Random.Uint64)
 	return env
 }

@@ -19,7 +19,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cputime"
 )
@@ -106,7 +105,6 @@ func TestErrors(t *testing.T) {
 		{"short interval", callOf(Configure, &Settings{ProgressInterval: time.Millisecond}), code(codes.InvalidArgument)},
 		{"dropped", withSetup(drop, callOf(Put, &pb.PutRequest{Key: k})), ErrMissing(testName)},
 		{"the key holds a string", withSetup(func(w *world) { w.redis("set", Key(testName), "x") }, callOf(Drop, new(Nothing))), code(codes.FailedPrecondition)},
-		{"old level", withSetup(func(w *world) { w.level = protocol.Level3 - 1 }, callOf(Range, &pb.RangeRequest{Key: k})), errLevel},
 		{"unknown operation", callOf(Op[Nothing, Nothing]{name: "later"}, new(Nothing)), code(codes.Unimplemented)},
 		{"malformed request", callOf(Op[Nothing, Nothing]{name: "put"}, new(Nothing)), code(codes.InvalidArgument)},
 		{"range during an import", withSetup(startImport, callOf(Range, &pb.RangeRequest{Key: k})), code(codes.FailedPrecondition)},

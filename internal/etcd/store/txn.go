@@ -6,9 +6,6 @@ import (
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // A transaction runs in three steps, so that a failure changes nothing. checkTxn validates the request. chooseBranches
@@ -45,14 +42,8 @@ func txnPuts(q *pb.TxnRequest) bool {
 }
 
 func (e *etcd) runTxn(q *pb.TxnRequest) (*pb.TxnResponse, error) {
-	w, err := checkTxn(q, int(e.TxnOpsLimit()), 0 /* depth */)
-	if err != nil {
+	if _, err := checkTxn(q, int(e.TxnOpsLimit()), 0 /* depth */); err != nil {
 		return nil, err
-	}
-	// If a key changed twice in one revision, a leader of release 0.4.0 would lose the first of the two changes in a
-	// compaction, and report wrong previous values.
-	if w.changesKeyTwice && e.level < protocol.Level5 {
-		return nil, rpctypes.ErrGRPCDuplicateKey
 	}
 	a, err := e.chooseBranches(q)
 	if err != nil {

@@ -18,15 +18,12 @@ type writeSet struct {
 	// updates are the puts that keep the value or the lease, so their key must exist.
 	updates [][]byte
 	deletes []keyRange
-	// changesKeyTwice is true if a key may be both put and deleted.
-	changesKeyTwice bool
 }
 
 func (w *writeSet) add(other *writeSet) {
 	w.puts = append(w.puts, other.puts...)
 	w.updates = append(w.updates, other.updates...)
 	w.deletes = append(w.deletes, other.deletes...)
-	w.changesKeyTwice = w.changesKeyTwice || other.changesKeyTwice
 }
 
 // checkTxn validates a transaction, and returns the keys that its branches may write. depth is the number of
@@ -47,11 +44,9 @@ func checkTxn(q *pb.TxnRequest, opsMax, depth int) (allWrites writeSet, err erro
 			}
 			allWrites.add(&writes[i])
 		}
-		changesKeyTwice, err := checkOverlaps(writes)
-		if err != nil {
+		if err := checkOverlaps(writes); err != nil {
 			return allWrites, err
 		}
-		allWrites.changesKeyTwice = allWrites.changesKeyTwice || changesKeyTwice
 	}
 	return allWrites, nil
 }
@@ -79,9 +74,9 @@ func checkOp(op *pb.RequestOp, opsMax, depth int) (writeSet, error) {
 
 // checkOverlaps compares the writes of the operations of one branch. No operation may put or delete a key that another
 // puts. As in etcd, open-ended deletions are exempt, but no later put may need the key that they have deleted.
-func checkOverlaps(writes []writeSet) (changesKeyTwice bool, err error) {
+func checkOverlaps(writes []writeSet) error {
 	if len(writes) < 2 {
-		return false, nil
+		return nil
 	}
 	puts := newBranchPuts(writes)
 	// deletedFrom is the lowest key that the open-ended deletions so far cover, or nil.
@@ -90,21 +85,18 @@ func checkOverlaps(writes []writeSet) (changesKeyTwice bool, err error) {
 	for op, w := range writes {
 		isPutTwice := func(key []byte) bool { return puts.hasOtherIn(keyRange{key: key}, op) }
 		if slices.ContainsFunc(w.puts, isPutTwice) || slices.ContainsFunc(w.updates, isDeleted) {
-			return false, rpctypes.ErrGRPCDuplicateKey
+			return rpctypes.ErrGRPCDuplicateKey
 		}
 		for _, s := range w.deletes {
-			if puts.hasOtherIn(s, op) {
-				if !s.isOpenEnded() {
-					return false, rpctypes.ErrGRPCDuplicateKey
-				}
-				changesKeyTwice = true
+			if !s.isOpenEnded() && puts.hasOtherIn(s, op) {
+				return rpctypes.ErrGRPCDuplicateKey
 			}
 			if s.isOpenEnded() && !isDeleted(s.key) {
 				deletedFrom = s.key
 			}
 		}
 	}
-	return changesKeyTwice, nil
+	return nil
 }
 
 // branchPuts lists the puts of a branch, sorted by key. A branch can have tens of thousands.

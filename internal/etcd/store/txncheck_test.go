@@ -8,10 +8,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cputime"
 )
 
@@ -31,7 +28,7 @@ func txnOfSize(ops int) *pb.TxnRequest {
 
 func TestTheLimitOfOperationsCanBeSet(t *testing.T) {
 	for setting, limit := range map[int64]int{0: 128, 3: 3, 1000: 1000} {
-		w := newWorldAtLevel8(t, Settings{MaxTxnOps: setting})
+		w := newWorld(t, Settings{MaxTxnOps: setting})
 		must(w, Txn, txnOfSize(limit))
 		must(w, Txn, txnOf(txnOp(txnOfSize(limit-1))))
 		for _, q := range []*pb.TxnRequest{txnOfSize(limit + 1), txnOf(txnOp(txnOfSize(limit)))} {
@@ -57,14 +54,18 @@ func TestTheLargestTransactionsAreCheckedQuickly(t *testing.T) {
 	}
 }
 
-func TestNewSettingsNeedLevel8(t *testing.T) {
+func TestAnOpenEndedDeletionMayCoverAPut(t *testing.T) {
+	put := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte("k")}}}
+	fromA := &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: everything}
+	del := &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: fromA}}
+	deleteThenPut := &pb.TxnRequest{Success: []*pb.RequestOp{del, put}}
+	nestedOp := &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: deleteThenPut}}
 	w := newWorld(t, Settings{})
 	w.commit()
-	w.level = protocol.Level7
-	for _, s := range []Settings{{MaxTxnOps: 200}, {KeepRevisions: 1}} {
-		if _, err := do(w, Configure, &s); status.Code(err) != codes.FailedPrecondition {
-			t.Errorf("%+v: got %v, want a refusal", s, err)
+	for _, ops := range [][]*pb.RequestOp{{del, put}, {put, del}, {nestedOp}} {
+		if _, err := do(w, Txn, &pb.TxnRequest{Success: ops}); err != nil {
+			t.Errorf("%v: %v", ops, err)
 		}
 	}
-	must(w, Configure, &Settings{KeepRevisions: KeepAll})
+	must(w, Txn, &pb.TxnRequest{Success: []*pb.RequestOp{del}, Failure: []*pb.RequestOp{put}})
 }

@@ -9,7 +9,6 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 
@@ -22,7 +21,6 @@ type world struct {
 	records       map[string]keyspace.Stored
 	now           int64
 	leaderSinceMs int64
-	level         uint32
 	random        *rand.Rand
 	// fetched holds the names of the records that Load may return in this batch. Load reports any other record as not
 	// loaded yet, and attempt then adds its name. If fetched is nil, Load returns all records at once.
@@ -33,7 +31,7 @@ type world struct {
 
 // newWorld returns a world with an empty virtual etcd.
 func newWorld(t testing.TB, s Settings) *world {
-	w := &world{t: t, records: make(map[string]keyspace.Stored), now: 1e12, level: protocol.Level5, random: rand.New(rand.NewPCG(1, 2))}
+	w := &world{t: t, records: make(map[string]keyspace.Stored), now: 1e12, random: rand.New(rand.NewPCG(1, 2))}
 	must(w, Create, &Creation{Settings: s})
 	return w
 }
@@ -48,7 +46,7 @@ func (w *world) Load(name []byte) (keyspace.Stored, bool, error) {
 
 func (w *world) env() *commands.Env {
 	if w.batch == nil {
-		w.batch = &commands.Env{Space: keyspace.New(w, w.now), Random: w.random, Level: w.level, LeadsSince: w.leaderSinceMs}
+		w.batch = &commands.Env{Space: keyspace.New(w, w.now), Random: w.random, LeadsSince: w.leaderSinceMs}
 		w.batch.Space.AllowLargeStrings()
 		w.batch.Space.DrawIDs(w.random.Uint64)
 	}

@@ -15,7 +15,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -214,13 +213,9 @@ func (e Etcd) Describe(ctx context.Context) (*store.Info, error) {
 	return Call(ctx, e, store.Describe, new(store.Nothing))
 }
 
-// Drop deletes the etcd if it meets the conditions in q. The caller must have checked them just before, because a leader of
-// release 0.4.0 deletes the etcd without checking them.
+// Drop deletes the etcd if it meets the conditions in q.
 func (e Etcd) Drop(ctx context.Context, q store.Deletion) error {
 	_, err := Call(ctx, e, store.DropIf, &q)
-	if status.Code(err) == codes.Unimplemented {
-		_, err = Call(ctx, e, store.Drop, new(store.Nothing))
-	}
 	return err
 }
 
@@ -228,36 +223,16 @@ func (e Etcd) Drop(ctx context.Context, q store.Deletion) error {
 func (e Etcd) KeepAlive(ctx context.Context, ids []int64) (*store.RenewalResult, error) {
 	if len(ids) == 1 {
 		// The leader can batch single renewals of many etcds.
-		return e.keepEachAlive(ctx, ids)
+		a, err := Call(ctx, e, store.KeepAlive, &pb.LeaseKeepAliveRequest{ID: ids[0]})
+		result := &store.RenewalResult{TTLs: []int64{a.GetTTL()}}
+		result.ID, result.Revision = a.GetHeader().GetClusterId(), a.GetHeader().GetRevision()
+		return result, err
 	}
-	switch a, err := Call(ctx, e, store.KeepAlives, &store.Renewals{IDs: ids}); {
-	case status.Code(err) == codes.Unimplemented:
-		// The leader runs release 0.3.0.
-		return e.keepEachAlive(ctx, ids)
-	case err == nil && len(a.TTLs) != len(ids):
+	a, err := Call(ctx, e, store.KeepAlives, &store.Renewals{IDs: ids})
+	if err == nil && len(a.TTLs) != len(ids) {
 		return nil, status.Error(codes.Internal, "the leader has not answered for each lease")
-	default:
-		return a, err
 	}
-}
-
-// keepEachAlive renews each lease with a separate call, up to turnCallsMax at a time.
-func (e Etcd) keepEachAlive(ctx context.Context, ids []int64) (*store.RenewalResult, error) {
-	result := &store.RenewalResult{TTLs: make([]int64, len(ids))}
-	calls, ctx := errgroup.WithContext(ctx)
-	calls.SetLimit(turnCallsMax)
-	for i, id := range ids {
-		calls.Go(func() error {
-			a, err := Call(ctx, e, store.KeepAlive, &pb.LeaseKeepAliveRequest{ID: id})
-			result.TTLs[i] = a.GetTTL()
-			if i == 0 {
-				result.ID = a.GetHeader().GetClusterId()
-				result.Revision = a.GetHeader().GetRevision()
-			}
-			return err
-		})
-	}
-	return result, calls.Wait()
+	return a, err
 }
 
 // EachPage reads a range page by page, at the revision of the first page. Only the first page has the correct header and

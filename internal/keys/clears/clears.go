@@ -52,7 +52,7 @@ type Source struct {
 // Clear is the record of a clear, or of several from one source. Times are in Unix milliseconds.
 type Clear struct {
 	Source
-	// ID tells the clears of a source apart. It is 0 for Go clients before 0.7.0.
+	// ID tells the clears of a source apart. It is 0 if the client has sent none.
 	ID int64
 	// Before is a time at which nothing was deleted yet.
 	Before int64

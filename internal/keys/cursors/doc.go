@@ -7,7 +7,7 @@
 //
 // # Format
 //
-// A cursor has 46 bits, because Lua prints 14 digits. From feature level 8 on, it is:
+// A cursor has 46 bits, because Lua prints 14 digits. Its fields are:
 //
 //	bits              field   meaning
 //	0 to 4            node    the lowest bits of the ID of the node that remembers the name
@@ -21,7 +21,5 @@
 // fill a page. The shard and the losses are in the lowest 32 bits, so a cursor that a program has cut to that size is
 // merely lost.
 //
-// Below level 8, a cursor is opaque: the lowest 10 bits of the node's ID, and then a serial. Release 0.7.0 has the same
-// format with 53 bits. If such a cursor is lost, the scan starts over. The mark tells the formats apart, because node IDs
-// count up from 1. If a node's ID looks like a mark, a lost cursor that it may have issued counts as opaque.
+// A number without the mark is a lost cursor of shard 0.
 package cursors

@@ -21,7 +21,6 @@ type entry struct {
 	// key identifies the entry, and previousKey the one that is forgotten once this one is used. That may be 0.
 	key, previousKey uint64
 	Position
-	shards int
 	// queue is the list that holds the entry.
 	queue *list.List
 }

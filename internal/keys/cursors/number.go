@@ -3,8 +3,6 @@ package cursors
 import (
 	"math"
 	"math/bits"
-
-	"github.com/flotilla-kv/flotilla/raft"
 )
 
 // The fields of a cursor; see the package's comment.
@@ -13,16 +11,13 @@ const (
 	nodeMask   = 1<<5 - 1
 	scriptBit  = 1 << 5
 	mark       = 0b1111 << 6
-	// lowBits is the size of node, script and mark together, and that of an opaque cursor's node.
+	// lowBits is the size of node, script and mark together.
 	lowBits   = 10
-	lowMask   = 1<<lowBits - 1
 	lossBits  = 2
 	lossesMax = 1<<lossBits - 1
-	// opaqueBits is the size of the cursors of release 0.7.0.
-	opaqueBits = 53
 )
 
-// number is a cursor in the format of feature level 8.
+// number is a decoded cursor.
 type number struct {
 	// node holds the result of encodePageShards if serial is 0.
 	node         uint64
@@ -75,10 +70,3 @@ func IsFromScript(cursor uint64) bool {
 	n, ok := decode(cursor, 1)
 	return ok && n.isFromScript
 }
-
-func encodeOpaque(node raft.NodeID, serial uint64) uint64 {
-	return (serial<<lowBits | uint64(node)&lowMask) & (1<<cursorBits - 1)
-}
-
-// mayBeOpaqueOf reports whether a node may have issued the cursor as an opaque one.
-func mayBeOpaqueOf(node raft.NodeID, cursor uint64) bool { return (cursor^uint64(node))&lowMask == 0 }

@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -37,8 +36,6 @@ func (n network) start(id raft.NodeID) *Table {
 	return t
 }
 
-func scanAt(level uint32) Scan { return Scan{Shards: 1024, Level: level} }
-
 func at(shard uint32, start string) Position { return positionAt(shard, []byte(start)) }
 
 func expect(t *testing.T, table *Table, s Scan, cursor uint64, want Position, wantLost bool) {
@@ -50,22 +47,21 @@ func expect(t *testing.T, table *Table, s Scan, cursor uint64, want Position, wa
 }
 
 func TestALostCursorLeadsToAnEarlierPlace(t *testing.T) {
-	for level, fallback := range map[uint32]Position{protocol.Level7: {}, protocol.Level8: at(700, "")} {
-		n, s := network{}, scanAt(level)
-		a, b := n.start(1), n.start(2)
-		cursor := a.Issue(s, 0, at(700, "k"))
-		expect(t, a, s, cursor, at(700, "k"), false)
-		expect(t, b, s, cursor, at(700, "k"), false)
-		n[1] = nil
-		expect(t, b, s, cursor, fallback, true)
-		a = n.start(1)
-		a.Issue(s, 0, at(700, "z"))
-		expect(t, a, s, cursor, fallback, true)
-	}
+	n, s := network{}, Scan{Shards: 1024}
+	a, b := n.start(1), n.start(2)
+	cursor := a.Issue(s, 0, at(700, "k"))
+	expect(t, a, s, cursor, at(700, "k"), false)
+	expect(t, b, s, cursor, at(700, "k"), false)
+	n[1] = nil
+	expect(t, b, s, cursor, at(700, ""), true)
+	a = n.start(1)
+	a.Issue(s, 0, at(700, "z"))
+	expect(t, a, s, cursor, at(700, ""), true)
+	expect(t, a, s, cursor&^mark, Position{}, true)
 }
 
 func TestAForgottenCursorGetsNoNewMeaning(t *testing.T) {
-	table, s := network{}.start(1), Scan{Shards: 1 << 16, Level: protocol.Level8}
+	table, s := network{}.start(1), Scan{Shards: 1 << 16}
 	seen := make(map[uint64]bool)
 	first := table.Issue(s, 0, at(5, "a"))
 	for range 2 * freshMax {
@@ -79,19 +75,18 @@ func TestAForgottenCursorGetsNoNewMeaning(t *testing.T) {
 
 	// Even if a restarted node happens to use the same serial, only a scan of the same keys can be misled.
 	cursor := table.Issue(s, 0, at(5, "z"))
-	expect(t, table, Scan{Shards: s.Shards, Level: s.Level, Prefix: []byte("p")}, cursor, at(5, ""), true)
-	expect(t, table, Scan{Shards: s.Shards, Level: s.Level, Database: 1}, cursor, at(5, ""), true)
+	expect(t, table, Scan{Shards: s.Shards, Prefix: []byte("p")}, cursor, at(5, ""), true)
+	expect(t, table, Scan{Shards: s.Shards, Database: 1}, cursor, at(5, ""), true)
 }
 
 func TestCursorsAreSmall(t *testing.T) {
 	for _, shards := range []int{1, 1024, 1 << 16} {
 		for i := range 100 {
-			table, s := network{}.start(raft.NodeID(1+i)), Scan{Shards: shards, Level: protocol.Level8, IsInScript: i%2 == 0}
+			table, s := network{}.start(raft.NodeID(1+i)), Scan{Shards: shards, IsInScript: i%2 == 0}
 			shard := rand.Uint32N(uint32(shards))
 			between, within := table.Issue(s, 0, at(shard, "")), table.Issue(s, 0, at(shard, "k"))
-			opaque := table.Issue(Scan{Shards: shards, Level: protocol.Level7}, 0, at(shard, "k"))
-			if between == 0 || between >= 1<<26 || max(within, opaque) >= 1e14 || IsFromScript(within) != s.IsInScript {
-				t.Fatalf("the cursors are %d, %d and %d", between, within, opaque)
+			if between == 0 || between >= 1<<26 || within >= 1e14 || IsFromScript(within) != s.IsInScript {
+				t.Fatalf("the cursors are %d and %d", between, within)
 			}
 			expect(t, network{}.start(1), s, between, at(shard, ""), false)
 			for _, cut := range []uint64{uint64(uint32(within)), uint64(int32(within))} {
@@ -104,7 +99,7 @@ func TestCursorsAreSmall(t *testing.T) {
 }
 
 func TestACursorKeepsTheSizeOfItsPages(t *testing.T) {
-	table, s := network{}.start(1), scanAt(protocol.Level8)
+	table, s := network{}.start(1), Scan{Shards: 1024}
 	for shards := range 1 << 15 {
 		p := at(9, "")
 		p.PageShards = shards
@@ -114,64 +109,23 @@ func TestACursorKeepsTheSizeOfItsPages(t *testing.T) {
 	}
 }
 
-// One in 128 cursors of release 0.7.0 is as small as ours.
-func TestALostCursorOfAnOldReleaseStartsOver(t *testing.T) {
-	// Node IDs jump by 10,000 in a recovery. The last two look like a mark.
-	for _, id := range []raft.NodeID{1, 200, 959, 10_001, 20_001, 960, 2047} {
-		n := network{}
-		if id&mark == mark { // Other nodes may have left the cluster.
-			n[id] = nil
-		}
-		table := n.start(3)
-		for range 2000 {
-			cursor := rand.Uint64N(1<<(opaqueBits-rand.IntN(8)))&^lowMask | uint64(id)&lowMask | 1<<20
-			expect(t, table, scanAt(protocol.Level8), cursor, Position{}, true)
-		}
-	}
-}
-
-func TestCursorsPassBetweenReleases(t *testing.T) {
-	n, s := network{}, Scan{Shards: 4, Level: protocol.Level7}
-	table := n.start(1)
-	const oldCursor = 1<<52 | 2
-	for next, want := range []Position{at(0, "k"), at(1, ""), at(1, "k"), at(3, "k")} {
-		n[2] = func(key uint64) *flotillav1.Cursor {
-			if key != oldCursor {
-				return nil
-			}
-			return &flotillav1.Cursor{Shards: []uint32{0, 2, 1, 3}, Next: uint32(next), Start: []byte("k")}
-		}
-		expect(t, table, s, oldCursor, want, false)
-		expect(t, table, Scan{Shards: 4, Level: s.Level, IsAtFinderPort: true}, oldCursor, Position{}, true)
-		expect(t, table, Scan{Shards: 2, Level: s.Level}, oldCursor, Position{}, true)
-	}
-	cursor := table.Issue(s, 0, at(2, "k"))
-	if c := n[1](cursor); !mayBeOpaqueOf(1, cursor) || len(c.GetShards()) != 4 || c.Shards[c.Next] != 2 || string(c.Start) != "k" {
-		t.Errorf("an old node gets %v for cursor %d", c, cursor)
-	}
-	s.Level = protocol.Level8
-	expect(t, n.start(3), s, cursor, at(2, "k"), false)
-}
-
 func TestAShareContinuesOnlyAtItsFinderPort(t *testing.T) {
-	for _, level := range []uint32{protocol.Level7, protocol.Level8} {
-		n, redisPort, finderPort := network{}, scanAt(level), scanAt(level)
-		finderPort.IsAtFinderPort = true
-		a, b := n.start(1), n.start(2)
-		p := at(700, "")
-		p.Share = "slots"
-		cursor := a.Issue(finderPort, 0, p)
-		expect(t, a, finderPort, cursor, p, false)
-		expect(t, a, redisPort, cursor, Position{}, true)
-		expect(t, b, redisPort, cursor, Position{}, true)
-		expect(t, b, finderPort, cursor, Position{}, true)
-		// The scan then covers all keys, so any node can continue it.
-		expect(t, a, finderPort, b.Issue(finderPort, cursor, at(1, "k")), at(1, "k"), false)
-	}
+	n, redisPort, finderPort := network{}, Scan{Shards: 1024}, Scan{Shards: 1024}
+	finderPort.IsAtFinderPort = true
+	a, b := n.start(1), n.start(2)
+	p := at(700, "")
+	p.Share = "slots"
+	cursor := a.Issue(finderPort, 0, p)
+	expect(t, a, finderPort, cursor, p, false)
+	expect(t, a, redisPort, cursor, Position{}, true)
+	expect(t, b, redisPort, cursor, Position{}, true)
+	expect(t, b, finderPort, cursor, Position{}, true)
+	// The scan then covers all keys, so any node can continue it.
+	expect(t, a, finderPort, b.Issue(finderPort, cursor, at(1, "k")), at(1, "k"), false)
 }
 
 func TestBusyScansDisplaceNoIdleCursor(t *testing.T) {
-	n, s := network{}, scanAt(protocol.Level8)
+	n, s := network{}, Scan{Shards: 1024}
 	a, b := n.start(1), n.start(2)
 	idle := a.Issue(s, 0, at(1, "idle"))
 	local, hopping := uint64(0), uint64(0)
@@ -189,7 +143,7 @@ func TestBusyScansDisplaceNoIdleCursor(t *testing.T) {
 
 func TestLargeNamesStayWithinTheMemory(t *testing.T) {
 	const bytesMax = 1 << 20
-	table, s := network{}.start(1), scanAt(protocol.Level8)
+	table, s := network{}.start(1), Scan{Shards: 1024}
 	table.memory.resize(bytesMax)
 	for i := range 100 {
 		if cursor := table.Issue(s, 0, positionAt(0, make([]byte, limits.KeyBytesMax))); i%2 == 0 {

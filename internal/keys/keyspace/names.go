@@ -74,19 +74,15 @@ func (s *Space) shown(matches func(name []byte) bool) func(name []byte) bool {
 	}
 }
 
-// Clear deletes all keys of the selected database, or of all databases.
-func (s *Space) Clear(allDatabases bool) { s.Flush(allDatabases, false /* keepVirtualEtcds */) }
-
-// Flush is like Clear, but if keepVirtualEtcds is true, it keeps the keys that hold the data of the etcd port (the
-// virtual etcds).
-func (s *Space) Flush(allDatabases, keepVirtualEtcds bool) {
+// Flush deletes all keys of the selected database, or of all databases. It keeps the virtual etcds.
+func (s *Space) Flush(allDatabases bool) {
 	prefixes := [][]byte{keyname.InDatabase(s.db, nil)}
 	if allDatabases {
 		prefixes = [][]byte{nil, keyname.OtherDatabasesPrefix()}
 	}
 	for _, prefix := range prefixes {
 		for _, k := range s.list(prefix, MatchAll) {
-			if !keepVirtualEtcds || !k.isEtcd() {
+			if !k.isEtcd() {
 				k.Delete()
 			}
 		}

@@ -51,27 +51,27 @@ func scanPosition(name []byte) uint64 { return xxhash.Sum64(name)>>1 | 1 }
 // differ only in those, so the other 31 bits are enough to continue.
 const cursorShift = 32
 
-// cursorAt returns the cursor with which a scan continues at a position. It is never above the position, so it also
-// suits releases up to 0.7.0, which compare more bits.
+// cursorAt returns the cursor with which a scan continues at a position. It is never above the position.
 func cursorAt(position uint64) uint64 { return position>>cursorShift<<cursorShift | 1 }
 
-// ShortCursor returns the form of a collection's cursor that fits into 31 bits. Releases up to 0.7.0 take it for the
-// beginning of the collection.
+// ShortCursor returns the form of a collection's cursor that fits into 31 bits.
 func ShortCursor(cursor uint64) uint64 { return cursor >> cursorShift }
 
 // StartCursor returns a cursor other than 0 that leads to the beginning of a collection. The short one is 1, at which no
 // page ends. Release 0.8.0 would skip the lowest position there, so it gets a long one.
 func StartCursor(level uint32) uint64 {
 	if level < protocol.Level9 {
-		return 1 << (63 - cursorShift)
+		return longStartCursor
 	}
 	return 1
 }
 
+const longStartCursor = 1 << (63 - cursorShift)
+
 // LongCursor is the inverse of ShortCursor. It returns 0 for a StartCursor, and other cursors as they are.
 func LongCursor(cursor uint64) uint64 {
 	switch {
-	case cursor == StartCursor(protocol.Level8), cursor == StartCursor(protocol.Level9):
+	case cursor == longStartCursor, cursor == 1:
 		return 0
 	case cursor < 1<<(63-cursorShift):
 		return cursor << cursorShift

@@ -13,8 +13,6 @@
 //
 // Only the place with the lowest token may hold the lock. A value has the leading "0" until its owner has seen that it
 // is first in the queue, and has claimed the lock. This mark matters only to observers, not for mutual exclusion.
-// Clients of release 0.4.0 parse the mark as a leading zero of the token. They never write the mark, so their places
-// count as claimed.
 //
 // Clients of different releases share locks, so this format must not change. Nodes use it to shorten the response to a
 // scan, to accept renewals and claims on full disks, and to remove expired places before other keys. Mutual exclusion
@@ -27,8 +25,8 @@
 // predecessors. Such a state was also current at some time during the call, so it justifies the failure of a TryLock.
 //
 // The caller marks this scan with the consistency LEASE, and gives its token in Scan.PlaceBefore. A leader that has
-// applied the shard's writes up to that version answers at once. No clock is involved. Any other node, including one
-// of an older release, treats the scan as linearizable.
+// applied the shard's writes up to that version answers at once. No clock is involved. Any other node treats the
+// scan as linearizable.
 //
 // A stale read would not do, because it passes the locks of transactions. It could miss an expired predecessor while a
 // transaction that depends on that place is still undecided. A scan within the write would make every replica step over

@@ -25,8 +25,7 @@ func TestIsPlace(t *testing.T) {
 	}
 }
 
-// TestTheFormatStays pins the stored encoding. The values with Claimed set are those that clients
-// of release 0.4.0 write.
+// TestTheFormatStays pins the stored encoding.
 func TestTheFormatStays(t *testing.T) {
 	for stored, want := range map[string]Place{
 		"0 a b": {Claimed: true}, "17 a b": {Token: 17, Claimed: true}, "00 a b": {}, "017 a b": {Token: 17},

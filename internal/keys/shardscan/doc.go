@@ -5,12 +5,9 @@
 // the first shard of a run, but may stop before any later shard, for example one that has moved. The caller then
 // requests the remaining shards again, so a stale shard map only costs extra requests.
 //
-// From feature level 6 on, a short scan takes one request for each group: [CutGroup] or [SplitByGroup] makes the runs,
+// A short scan takes one request for each group: [CutGroup] or [SplitByGroup] makes the runs,
 // and [AddMergedRun] asks for one page with the keys of all their shards. The node may decline or stop early. The caller
 // then reads the remaining shards in ordinary runs.
 //
 // A [Walk] uses these to read one page of the Redis command SCAN.
-//
-// Below feature level 4, each run has a single shard, because nodes of release 0.3.0 scan only the first shard of a
-// request.
 package shardscan

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -21,16 +20,9 @@ const (
 	mergedShardsMax = 1025
 )
 
-// SortByGroup returns the shards in [from, to), sorted by group and then by number. Below feature level 4, they are sorted
-// only by number.
+// SortByGroup returns the shards in [from, to), sorted by group and then by number.
 func SortByGroup(m *shardmap.Map, from, to int) []uint32 {
 	shards := make([]uint32, 0, to-from)
-	if m.Level < protocol.Level4 {
-		for shard := from; shard < to; shard++ {
-			shards = append(shards, uint32(shard))
-		}
-		return shards
-	}
 	byGroup := make(map[raft.GroupID][]uint32)
 	for shard := from; shard < to; shard++ {
 		group := m.Shards[shard].Group
@@ -44,9 +36,6 @@ func SortByGroup(m *shardmap.Map, from, to int) []uint32 {
 
 // CutRun splits shards into the longest prefix that may share a request, and the rest. shards must not be empty.
 func CutRun(m *shardmap.Map, shards []uint32) (run, rest []uint32) {
-	if m.Level < protocol.Level4 {
-		return shards[:1:1], shards[1:]
-	}
 	return cut(m, shards, len(m.Shards)/runsMin)
 }
 
@@ -61,10 +50,10 @@ func Runs(m *shardmap.Map, shards []uint32) (runs [][]uint32) {
 }
 
 // CutGroup is like CutRun, but returns all shards of a group for which one merged page can be requested. If that is not
-// possible or not worth it, merges is false.
+// worth it, merges is false.
 func CutGroup(m *shardmap.Map, shards []uint32) (run, rest []uint32, merges bool) {
 	run, rest = cut(m, shards, mergedShardsMax)
-	return run, rest, m.Level >= protocol.Level6 && len(run) >= mergedShardsMin
+	return run, rest, len(run) >= mergedShardsMin
 }
 
 // SplitByGroup returns the runs for which CutGroup allows a merged page, and all other shards.

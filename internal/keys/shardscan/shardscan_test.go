@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -26,10 +25,6 @@ func TestRuns(t *testing.T) {
 			t.Errorf("the runs are %s, want %s", got, want)
 		}
 	}
-	m.Level = protocol.Level3
-	check(SortByGroup(m, 1, 4), "[[1] [2] [3]]")
-	check([]uint32{2, 4}, "[[2] [4]]")
-	m.Level = protocol.Level4
 	order := SortByGroup(m, 1, 9)
 	check(order, "[[2 4 6] [8] [1 3 5] [7]]")
 	m.Shards[1].Group, m.Shards[4].Group = 2, 3
@@ -71,15 +66,13 @@ func TestOnlyLargeGroupsMerge(t *testing.T) {
 			m.Shards[i].Group = 3
 		}
 	}
-	for level, want := range map[uint32]string{protocol.Level5: "[] 1125", protocol.Level6: "[1025 93] 7"} {
-		m.Level = level
-		runs, others := SplitByGroup(m, SortByGroup(m, 0, len(m.Shards)))
-		var sizes []int
-		for _, run := range runs {
-			sizes = append(sizes, len(run))
-		}
-		if got := fmt.Sprint(sizes, len(others)); got != want {
-			t.Errorf("at level %d the merged runs and the other shards number %s, want %s", level, got, want)
-		}
+	const want = "[1025 93] 7"
+	runs, others := SplitByGroup(m, SortByGroup(m, 0, len(m.Shards)))
+	var sizes []int
+	for _, run := range runs {
+		sizes = append(sizes, len(run))
+	}
+	if got := fmt.Sprint(sizes, len(others)); got != want {
+		t.Errorf("the merged runs and the other shards number %s, want %s", got, want)
 	}
 }

@@ -20,7 +20,7 @@
 //
 // # Format
 //
-// Frames are stored in logs, and their answers are stored for deduplication, from feature level 4 on. An answer is the
+// Frames are stored in logs, and their answers are stored for deduplication. An answer is the
 // response to one command. Below, uv is an unsigned varint and v a signed one. A number is the size of a little-endian
 // field, and "bytes" is a byte string that begins with its length as uv.
 //

@@ -24,8 +24,7 @@
 //	MaintenanceMax          groups, which may lack a copy meanwhile                  refused
 //	User...Max              shard maps and log segments, which list all users        refused
 //
-// EntryOpsMax and EntryDataBytesMax limit requests below feature level 3. They also limit the messages that carry the
-// records of a backup.
+// EntryOpsMax and EntryDataBytesMax limit the messages that carry the records of a backup.
 //
 // "Program" in a name means Redis commands that run together, such as a MULTI or a script. "Command" in a name means
 // what a leader proposes to the log of its group, not a Redis command.

@@ -14,7 +14,7 @@ const (
 	ValueBytesMax = 4 << 20
 	// StringBytesMax limits a string value.
 	StringBytesMax = 64 << 20
-	// ElementBytesMax limits an element of a collection. Below feature level 3, ValueBytesMax applies instead.
+	// ElementBytesMax limits an element of a collection.
 	ElementBytesMax = 64 << 20
 	// BrokenKeysMax limits how many values that lack a page are listed for one group. With the longest names, the list
 	// still fits into a gRPC message of 4 MiB. Further values are listed once these are deleted.
@@ -37,26 +37,9 @@ const (
 	RequestWorkBytesMax = 256 << 20
 )
 
-// RequestLimitsAt returns how many operations and bytes a request may have in a cluster of a feature level. Below
-// level 3, a request must fit into one log entry.
-func RequestLimitsAt(level uint32) (ops, bytes int) {
-	if level < protocol.Level3 {
-		return EntryOpsMax, EntryDataBytesMax
-	}
-	return RequestOpsMax, RequestBytesMax
-}
-
 // ExtraTime returns the additional timeout for a request of the given size. It assumes that a slow disk or network
 // handles 2 MiB/s.
 func ExtraTime(bytes int) time.Duration { return time.Duration(bytes>>20) * 500 * time.Millisecond }
-
-// StringBytesMaxAt returns how many bytes a string can have in a cluster of a feature level.
-func StringBytesMaxAt(level uint32) int {
-	if level < protocol.Level3 {
-		return ValueBytesMax
-	}
-	return StringBytesMax
-}
 
 // ReplyBytesMaxAt returns the limit of the replies to Redis commands that write, in a group of the given feature level. The
 // replies are recorded, and below level 3 they must fit into one log entry when their shard moves.
@@ -76,8 +59,8 @@ const (
 	MergedBytesMax = 256 << 10
 )
 
-// Limits of a command in the log of a group. Small commands share a log entry. From level 3 on, a command larger than
-// PieceBytes is split over several entries.
+// Limits of a command in the log of a group. Small commands share a log entry. A command larger than PieceBytes is
+// split over several entries.
 const (
 	// CommandOpsMax limits the number of operations and compares.
 	CommandOpsMax = 1 << 21

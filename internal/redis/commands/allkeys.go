@@ -8,7 +8,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/glob"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // allKeysFamily returns the commands that work on all keys, for use in scripts and transactions. Direct calls use the
@@ -77,7 +76,7 @@ func runFlush(c *Call) {
 		c.fail(errSyntax)
 		return
 	}
-	c.Space.Flush(c.entry.Name == "flushall", c.Level >= protocol.Level4 /* keepVirtualEtcds */)
+	c.Space.Flush(c.entry.Name == "flushall")
 	if c.entry.Name == "flushall" {
 		c.flushedAll = true
 	} else {

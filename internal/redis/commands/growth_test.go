@@ -9,7 +9,6 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
 )
 
@@ -19,7 +18,7 @@ import (
 func (l *localDB) runProgram(lines ...string) (replies []reply.Reply, space *keyspace.Space) {
 	space = keyspace.New(l, l.time())
 	space.AllowLargeStrings()
-	env := &Env{Space: space, Random: l.random, Level: protocol.Level3}
+	env := &Env{Space: space, Random: l.random}
 	for _, line := range lines {
 		replies = append(replies, Run(env, bytes.Fields([]byte(line))))
 	}

@@ -7,7 +7,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // hashExpiryFamily returns the commands for expiring hash fields, which are newer than Redis 7.0. If Redis 8 and Valkey
@@ -60,14 +59,9 @@ func (c *Call) expiringHash(expiry int64) *keyspace.Hash {
 	return c.hash(1)
 }
 
-// checkFieldExpiry fails the call if the expiry is in the future and k cannot have expiring fields, because the feature
-// level is too low or the key's name is too long.
+// checkFieldExpiry fails the call if the expiry is in the future, and the key's name is too long for fields that expire.
 func (c *Call) checkFieldExpiry(k *keyspace.Key, expiry int64) {
-	switch {
-	case expiry <= c.Space.Now():
-	case c.Level < protocol.Level3:
-		c.fail(reply.UnsupportedPrefix + "fields cannot expire until the upgrade of the cluster is finished: run flotilla upgrade finish")
-	case !k.FieldsMayExpire():
+	if expiry > c.Space.Now() && !k.FieldsMayExpire() {
 		c.fail(reply.UnsupportedPrefix + "the name of the hash is too long for fields that expire")
 	}
 }

@@ -122,17 +122,6 @@ func TestFieldsDoNotLoseTheirExpiry(t *testing.T) {
 	local.replay(t, names.Replace("rename h LONG => +OK\n hgetall LONG => *2 $1 b $1 2\n hexpire LONG 1 fields 1 b"+refusal+"hexpire LONG 0 fields 1 b => *1 :2"))
 }
 
-func TestNoFieldExpiresBelowLevelThree(t *testing.T) {
-	const refusal = " => -" + reply.UnsupportedPrefix + "fields cannot expire until the upgrade of the cluster is finished: run flotilla upgrade finish\n"
-	local := newLocalWithStoppedClock()
-	local.do("hsetex", "g", "ex", "1", "fields", "1", "a", "1")
-	_, dump, _ := strings.Cut(strings.TrimSuffix(local.do("dump", "g"), "\r\n"), "\r\n")
-	// This also lowers the feature level to 2.
-	local.shortStrings = true
-	local.replay(t, "hsetex h fields 2 a 1 b 2 => :1\n hexpire h 1 fields 1 a"+refusal+"hgetex h ex 1 fields 1 a"+refusal+"hsetex h ex 1 fields 1 a 1"+refusal+
-		"restore r 0 0x"+hex.EncodeToString([]byte(dump))+refusal+"httl h fields 1 a => *1 :-1\n hgetdel h fields 1 b => *1 $1 2")
-}
-
 // A sweep must stay within the limits of a program, or every retry of it would fail too.
 func TestSweepsAreBounded(t *testing.T) {
 	for _, test := range []struct{ fields, valueBytes, wantSweeps int }{

@@ -13,7 +13,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // modelHashes is a model of hashes that removes expired data immediately. Its keys are the names as they are stored.
@@ -266,7 +265,7 @@ func TestFieldsExpireAsInAModel(t *testing.T) {
 			if seed%2 == 1 {
 				source.fetched = make(map[string]bool)
 			}
-			env := &Env{Space: keyspace.New(source, local.now), Random: local.random, Level: protocol.Level3}
+			env := &Env{Space: keyspace.New(source, local.now), Random: local.random}
 			env.Space.DrawIDs(local.random.Uint64)
 			for range 1 + rng.IntN(3) {
 				lines := make([]string, rng.IntN(5))

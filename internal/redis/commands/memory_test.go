@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // TestTemporaryMemoryIsCharged checks that a command's temporary memory counts against
@@ -20,7 +19,7 @@ func TestTemporaryMemoryIsCharged(t *testing.T) {
 		space := keyspace.New(local, local.time())
 		space.MayBuild(memoryBytesMax - freeBytes)
 		for range times {
-			Run(&Env{Space: space, Level: protocol.Level3}, bytes.Fields([]byte(line)))
+			Run(&Env{Space: space}, bytes.Fields([]byte(line)))
 		}
 		return space.TooMuch()
 	}

@@ -13,7 +13,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
 )
 
@@ -29,10 +28,6 @@ type localDB struct {
 	// hasListedKeys is true if the last command listed the names of keys.
 	hasListedKeys bool
 
-	// shortStrings runs commands at feature level 2, which has neither large strings nor expiring fields.
-	shortStrings bool
-	// level is the feature level, or 0 for the default.
-	level uint32
 	// now is the time in Unix milliseconds, or 0 to use the real clock.
 	now int64
 }
@@ -76,12 +71,8 @@ func (l *localDB) do(args ...string) string {
 	l.usedKeys, l.hasListedKeys = nil, false
 	space := keyspace.New(l, l.time())
 	space.Select(l.db)
-	env := &Env{Space: space, Random: l.random, Level: protocol.Level2}
-	if !l.shortStrings {
-		space.AllowLargeStrings()
-		env.Level = protocol.Level3
-	}
-	env.Level = cmp.Or(l.level, env.Level)
+	space.AllowLargeStrings()
+	env := &Env{Space: space, Random: l.random}
 	r := Run(env, bytes)
 	changes, _ := space.Take()
 	if violation := l.violation(bytes, r, changes); violation != "" {
@@ -158,16 +149,10 @@ func words(line string) []string {
 // match according to redistest.SameReplies.
 func likeRedis(t *testing.T, script string) {
 	t.Helper()
-	likeRedisAt(t, 0 /* level */, script)
-}
-
-// likeRedisAt is likeRedis at a feature level. 0 means the default of localDB.
-func likeRedisAt(t *testing.T, level uint32, script string) {
-	t.Helper()
 	redis := redistest.Start(t)
 	for _, resp3 := range []bool{false, true} {
 		local, start := newLocal(), time.Now()
-		local.resp3, local.level = resp3, level
+		local.resp3 = resp3
 		redis.Do(t, "flushall")
 		if resp3 {
 			redis.Do(t, "hello", "3")

@@ -6,7 +6,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/glob"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // scanCountDefault is the COUNT of a scan if none is given.
@@ -32,10 +31,7 @@ func (c *Call) scan(kind keyspace.Kind, scanOnePage scanPage) {
 	} else {
 		cursor = 0
 	}
-	if c.Level >= protocol.Level8 {
-		cursor = keyspace.ShortCursor(cursor)
-	}
-	c.answer(reply.Array(reply.Text(strconv.FormatUint(cursor, 10)), reply.Bulks(elements)))
+	c.answer(reply.Array(reply.Text(strconv.FormatUint(keyspace.ShortCursor(cursor), 10)), reply.Bulks(elements)))
 }
 
 // scanOptions parses COUNT and MATCH from argument i on.

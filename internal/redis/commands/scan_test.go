@@ -5,13 +5,10 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
-// TestCursorsOfCollections keeps the cursor as programs do, and changes the feature level between the pages.
+// TestCursorsOfCollections keeps the cursor as programs do.
 func TestCursorsOfCollections(t *testing.T) {
-	const long, short = protocol.Level7, protocol.Level8
 	// The smaller collections fit into one record, and the larger ones are trees.
 	for _, elements := range []int{600, 3000} {
 		local := newLocal()
@@ -23,27 +20,24 @@ func TestCursorsOfCollections(t *testing.T) {
 		for _, fill := range [][]string{hset, sadd, zadd} {
 			local.do(fill...)
 			command, key := fill[1]+"scan", fill[1]
-			for _, levels := range [][]uint32{{short}, {long}, {long, short}, {short, long}} {
-				seen := make(map[string]bool)
-				for cursor, pages := uint64(0), 0; cursor != 0 || pages == 0; pages++ {
-					local.level = levels[pages%len(levels)]
-					words := strings.Fields(local.do(command, key, strconv.FormatUint(cursor, 10)))
-					for _, word := range words {
-						if seen[word] {
-							t.Fatalf("%s at levels %v returns %s twice", command, levels, word)
-						}
-						if word[0] == 'e' {
-							seen[word] = true
-						}
+			seen := make(map[string]bool)
+			for cursor, pages := uint64(0), 0; cursor != 0 || pages == 0; pages++ {
+				words := strings.Fields(local.do(command, key, strconv.FormatUint(cursor, 10)))
+				for _, word := range words {
+					if seen[word] {
+						t.Fatalf("%s returns %s twice", command, word)
 					}
-					asDouble, err := strconv.ParseFloat(words[2], 64)
-					if cursor = uint64(asDouble); err != nil || (local.level == short && cursor >= 1<<31) {
-						t.Fatalf("%s at level %d returns the cursor %s", command, local.level, words[2])
+					if word[0] == 'e' {
+						seen[word] = true
 					}
 				}
-				if len(seen) != elements {
-					t.Errorf("%s at levels %v returns %d of %d elements", command, levels, len(seen), elements)
+				asDouble, err := strconv.ParseFloat(words[2], 64)
+				if cursor = uint64(asDouble); err != nil || cursor >= 1<<31 {
+					t.Fatalf("%s returns the cursor %s", command, words[2])
 				}
+			}
+			if len(seen) != elements {
+				t.Errorf("%s returns %d of %d elements", command, len(seen), elements)
 			}
 		}
 	}

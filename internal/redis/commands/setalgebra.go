@@ -27,7 +27,7 @@ type setOperation func(space *keyspace.Space, sets []*keyspace.Set) [][]byte
 
 func runCombine(operation setOperation) func(*Call) {
 	return func(c *Call) {
-		c.answer(reply.BulkSet(c.sortIfIntegers(operation(c.Space, c.sets(1, len(c.args))))))
+		c.answer(reply.BulkSet(sortIfIntegers(operation(c.Space, c.sets(1, len(c.args))))))
 	}
 }
 

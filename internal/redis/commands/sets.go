@@ -8,7 +8,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 func setFamily() family {
@@ -37,15 +36,12 @@ func membersOf(s *keyspace.Set) [][]byte {
 
 // sortIfIntegers sorts the members of a reply by value, in place, if they are few and all integers. Redis keeps such a
 // set in that order. It promises none, but programs and their tests have come to expect it of sets of IDs.
-//
-// The order waits for feature level 8. A transaction of the Go client may read a set at one node and commit at another, which
-// must give the same reply. Between nodes of two releases, it would conflict in every attempt.
-func (c *Call) sortIfIntegers(members [][]byte) [][]byte {
+func sortIfIntegers(members [][]byte) [][]byte {
 	isNoInteger := func(member []byte) bool {
 		_, isInteger := syntax.ParseInt(member)
 		return !isInteger
 	}
-	if c.Level < protocol.Level8 || len(members) > setCompactMax || slices.ContainsFunc(members, isNoInteger) {
+	if len(members) > setCompactMax || slices.ContainsFunc(members, isNoInteger) {
 		return members
 	}
 	slices.SortFunc(members, func(a, b []byte) int {
@@ -85,7 +81,7 @@ func runSMIsMember(c *Call) {
 func runSCard(c *Call) { c.answerInt(c.set(1).Len()) }
 func runSMembers(c *Call) {
 	if s := c.set(1); !c.mustRunAlone(s.Len()) {
-		c.answer(reply.BulkSet(c.sortIfIntegers(membersOf(s))))
+		c.answer(reply.BulkSet(sortIfIntegers(membersOf(s))))
 	}
 }
 
@@ -102,7 +98,7 @@ func runSPop(c *Call) {
 	s := c.set(1)
 	popped := s.Pop(c.Random, int(min(n, math.MaxInt)))
 	if s.Len() == 0 {
-		c.sortIfIntegers(popped)
+		sortIfIntegers(popped)
 	}
 	if hasCount {
 		c.answer(reply.BulkSet(popped))
@@ -131,7 +127,7 @@ func runSRandMember(c *Call) {
 	n, _ := c.randomCount("")
 	s := c.set(1)
 	if n >= s.Len() {
-		c.answer(reply.Bulks(c.sortIfIntegers(membersOf(s))))
+		c.answer(reply.Bulks(sortIfIntegers(membersOf(s))))
 		return
 	}
 	if n >= 0 {
@@ -170,7 +166,7 @@ func runSScan(c *Call) {
 	c.scan(keyspace.KindSet, func(k *keyspace.Key, cursor uint64, count int, add func(name []byte, values ...[]byte)) uint64 {
 		var page [][]byte
 		next := k.Set().Scan(cursor, count, func(member []byte) { page = append(page, member) })
-		for _, member := range c.sortIfIntegers(page) {
+		for _, member := range sortIfIntegers(page) {
 			add(member)
 		}
 		return next

@@ -5,8 +5,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 func TestSetsLikeRedis(t *testing.T) {
@@ -107,7 +105,7 @@ func TestSetsOfIntegersAreSortedLikeRedis(t *testing.T) {
 	for i := range setCompactMax {
 		large.WriteString(" " + strconv.FormatInt(1e18+int64(i*7%setCompactMax), 10))
 	}
-	likeRedisAt(t, protocol.Level8, `
+	likeRedis(t, `
 		sadd a 10 -3 2 9223372036854775807 0
 		sadd b 7 2 10 -9223372036854775808
 		smembers a
@@ -123,18 +121,6 @@ func TestSetsOfIntegersAreSortedLikeRedis(t *testing.T) {
 		sadd d`+large.String()+`
 		smembers d
 		sscan d 0 match *7`)
-}
-
-// A transaction of the Go client compares the replies of two nodes, of which one may run release 0.7.0.
-func TestSetsKeepTheirOrderBelowLevel8(t *testing.T) {
-	local := newLocal()
-	local.level = protocol.Level7
-	local.do("sadd", "s", "3", "1", "2")
-	for _, command := range []string{"smembers s", "sunion s", "sscan s 0", "srandmember s 3", "spop s 3"} {
-		if got := local.do(strings.Fields(command)...); !strings.HasSuffix(got, "*3\r\n$1\r\n3\r\n$1\r\n1\r\n$1\r\n2\r\n") {
-			t.Errorf("%s returns %q, want the order of insertion", command, got)
-		}
-	}
 }
 
 // The sets hold a few integers, because Redis returns only such sets in a defined order.

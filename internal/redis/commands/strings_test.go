@@ -353,14 +353,9 @@ func argsOf(line string) [][]byte {
 // Flotilla must refuse the same long strings as a Redis that is given the same limit. By default Redis accepts them, so
 // Flotilla's error must begin with reply.UnsupportedPrefix, which no client library swallows.
 func TestStringsOfManyBytesLikeRedis(t *testing.T) {
-	t.Run("short", func(t *testing.T) { testLongStrings(t, limits.ValueBytesMax) })
-	t.Run("large", func(t *testing.T) { testLongStrings(t, limits.StringBytesMax) })
-}
-
-func testLongStrings(t *testing.T, maxBytes int) {
+	const maxBytes = limits.StringBytesMax
 	redis := redistest.Start(t, "--proto-max-bulk-len", strconv.Itoa(maxBytes))
 	local := newLocal()
-	local.shortStrings = maxBytes == limits.ValueBytesMax
 	longestValue := strings.Repeat("x", maxBytes)
 	tooLong := "-" + reply.UnsupportedPrefix + "the string would have more than " + strconv.Itoa(maxBytes>>20) + " MiB\r\n"
 	endOffset, lastOffset, endBit, lastBit := strconv.Itoa(maxBytes), strconv.Itoa(maxBytes-1), strconv.Itoa(8*maxBytes), strconv.Itoa(8*maxBytes-1)

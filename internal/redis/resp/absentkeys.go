@@ -14,9 +14,6 @@ import (
 // trackAbsent makes the leaders track those of the keys that WATCH has found absent. It reads them again, together with
 // the write counts of their shards. If it returns false, the reply is an error.
 func (j *job) trackAbsent(keys []watchedKey) bool {
-	if !j.c.server.allowsCrossShard() { // Groups know the step READ from the same feature level on.
-		return true
-	}
 	var reads absentReads
 	for i := range keys {
 		if keys[i].version == 0 {

@@ -15,7 +15,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
@@ -69,7 +68,7 @@ func runOnSmallNode(t *testing.T, test func(*testing.T, *smallNode)) {
 // Bytes and Collect let the gate use n as its heap.
 func (n *smallNode) Bytes() int    { return int(n.pool.Load().held.Load()) }
 func (n *smallNode) Collect()      {}
-func (n *smallNode) NewLane() Lane { return n }
+func (n *smallNode) NewLane() Lane { return opsLane(n.Submit) }
 
 func (n *smallNode) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	n.lastOwner.Store(req.Owner)
@@ -219,7 +218,7 @@ func TestADroppedReadKeepsItsPlace(t *testing.T) {
 }
 
 // TestACrowdOfReadsAsksBeforeItGetsTheValues checks that many reads of a large value wait for memory before they fetch
-// the value.
+// the value. They use several shards, because a frame has no reply limit.
 func TestACrowdOfReadsAsksBeforeItGetsTheValues(t *testing.T) {
 	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		n.dial().expect("+OK\r\n", "SET", "k", kib(500))
@@ -227,7 +226,7 @@ func TestACrowdOfReadsAsksBeforeItGetsTheValues(t *testing.T) {
 		var clients []*rawClient
 		for i := range 20 {
 			clients = append(clients, n.dial())
-			clients[i].send(array("GET", "k"))
+			clients[i].send(array("MGET", "k", "other"))
 		}
 		n.expectWaiters(len(clients))
 		if bytes := n.deliveredBytes.Load(); bytes > admit.AllowanceMax {
@@ -235,7 +234,7 @@ func TestACrowdOfReadsAsksBeforeItGetsTheValues(t *testing.T) {
 		}
 		free()
 		for _, c := range clients {
-			c.expectReplies("$512000\r\n")
+			c.expectReplies("*2\r\n$512000\r\n")
 		}
 	})
 }
@@ -505,7 +504,6 @@ func TestPipelinesWhileMemoryComesAndGoes(t *testing.T) {
 	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		n.hasOldLeader.Store(seed%2 == 0)
-		n.level = protocol.Level3
 		var running sync.WaitGroup
 		defer running.Wait()
 		for client := range 4 {
@@ -613,7 +611,7 @@ func TestLargeWritesGoToAGroupFewAtATime(t *testing.T) {
 		c.expect("+OK\r\n", "SET", "k", kib(300))
 		var leave func()
 		for _, window := range n.server.pool.windows.Range {
-			leave, _ = anonymousOwner.Enter(t.Context(), &window.(*writeWindow).Window, smallNodeBytes)
+			leave, _ = anonymousOwner.Enter(t.Context(), &window.(*writeWindow).WriteWindow, smallNodeBytes)
 		}
 		c.send(array("SET", "k", kib(400)))
 		time.Sleep(2 * requestTimeoutDefault)

@@ -7,7 +7,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 )
 
@@ -17,15 +16,12 @@ import (
 //
 // Like the operations, the Run names no user. The reader has checked the rights for the original command, which may have
 // another name.
-func (c *cluster) asRun(s shape, ops []*flotillav1.Op) *flotillav1.Op {
+func asRun(s shape, ops []*flotillav1.Op) *flotillav1.Op {
 	name := commandName(s, ops)
 	if s == shapePersist {
 		ops = ops[:1]
 	}
 	args := append(make([][]byte, 0, 8), []byte(name))
-	if s == shapeMemory {
-		args = append(args, []byte("usage"))
-	}
 	keyPositions := make([]int, 0, 2)
 	db := 0
 	for _, op := range ops {
@@ -39,14 +35,14 @@ func (c *cluster) asRun(s shape, ops []*flotillav1.Op) *flotillav1.Op {
 	}
 	entry := catalog.FindAtLeader(args)
 	run := newRun(db, args, keyPositions, entry.Reads())
-	run.GetRun().Quick = entry.IsQuick() || (name == "set" && c.level() >= protocol.Level7)
+	run.GetRun().Quick = entry.IsQuick() || name == "set"
 	return run
 }
 
 // commandsByShape has the shapes that only one command needs.
 var commandsByShape = map[shape]string{
 	shapeValue: "get", shapeElement: "mget", shapeApplied: "setnx", shapeAllNew: "msetnx", shapePersist: "persist",
-	shapeTTL: "ttl", shapePTTL: "pttl", shapeExpireAt: "expiretime", shapePExpireAt: "pexpiretime", shapeMemory: "memory",
+	shapeTTL: "ttl", shapePTTL: "pttl", shapeExpireAt: "expiretime", shapePExpireAt: "pexpiretime",
 }
 
 func commandName(s shape, ops []*flotillav1.Op) string {

@@ -6,6 +6,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -13,38 +14,37 @@ import (
 type Backend interface {
 	// NewLane returns a lane for a new connection. It need not be closed.
 	NewLane() Lane
-	// Map returns the newest shard map, nil if there is none yet. A backend can also have a method
-	// Leader(raft.GroupID) raft.NodeID, which returns the leader of a group; see Server.Forwarding.
+	// Map returns the newest shard map, nil if there is none yet.
 	Map() *shardmap.Map
-	// Info returns what INFO shows of the node. If counting keys is expensive, a backend can also have a method
-	// Identity() Info that leaves them out. The server calls that for the other sections of INFO.
+	// Leader returns the node that leads a group. It may return 0 if that is another node. It is called for each key, so
+	// it must be cheap.
+	Leader(raft.GroupID) raft.NodeID
+	// Info returns what INFO shows of the node.
 	Info() Info
+	// Identity is like Info, but leaves out the numbers of keys, which are expensive to count.
+	Identity() Info
 }
 
 // Lane runs the requests of one connection. It is the connection's handle on the cluster.
 type Lane interface {
-	// Submit runs a request on keys of one shard, or of several from feature level 2 on. It
+	// Submit runs a request. It
 	// calls done exactly once, from any goroutine, perhaps before it returns. It must not
 	// block for long. The request must not be changed until done is called.
 	//
 	// The lane routes, numbers and retries the request, and gives up after
-	// Request.timeout_ms. Requests to the same shard take effect in order. If the
-	// lane has a method SetSerial(), the server calls it and orders them itself. A request
+	// Request.timeout_ms. Requests to the same shard take effect in order, unless SetSerial was called. A request
 	// whose outcome is unknown has no effect after a later one has taken effect.
 	//
 	// An error may have a method Code() flotillav1.Code for the kind of failure. Without
 	// it, the outcome counts as unknown. An error with code UNKNOWN may wrap the reason.
 	// A method NoSpace() bool reports whether the cause is a nearly full disk.
+	//
+	// A request may be a Request.Frame: small commands that are encoded together, and that the lane joins with those of
+	// other connections. The response to a frame is valid only until done returns.
 	Submit(req *flotillav1.Request, done func(*flotillav1.Response, error))
+	// SetSerial says that the caller orders its requests itself. It must be called before the first Submit.
+	SetSerial()
 }
-
-// serialLane is a Lane that can leave the ordering to its caller; see client.Lane.SetSerial.
-type serialLane interface{ SetSerial() }
-
-// frameLane is a Lane that accepts Request.Frame: small commands that are encoded together, and that the lane joins
-// with those of other connections. The response to a frame is valid only until the callback of Submit returns. Other
-// lanes get the same commands as operations of a request with Request.Spread set.
-type frameLane interface{ TakesFrames() }
 
 // Info describes the node for the command INFO. -1 means that a number is not known.
 type Info struct {
@@ -57,14 +57,6 @@ type Info struct {
 	Others map[int]int64
 	// Expiring is the approximate number of keys with an expiry time in each database.
 	Expiring map[int]int64
-}
-
-// identityOf returns the backend's Info, possibly without the key counts.
-func identityOf(b Backend) Info {
-	if cheap, ok := b.(interface{ Identity() Info }); ok {
-		return cheap.Identity()
-	}
-	return b.Info()
 }
 
 // attempt submits a request, and resubmits it after each BUSY until the request times out. Nobody else would: the lane

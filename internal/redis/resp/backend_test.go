@@ -63,7 +63,13 @@ type flakyConn struct {
 func (k *flakyConn) Send(requests []*flotillav1.Request) error {
 	for _, req := range requests {
 		k.cluster.work <- func() {
-			resp := k.cluster.answer(req)
+			var resp *flotillav1.Response
+			answer := func(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
+				if r := k.cluster.answer(q); r != nil {
+					done(r, nil)
+				}
+			}
+			opsLane(answer).Submit(req, func(r *flotillav1.Response, _ error) { resp = r })
 			if resp == nil {
 				return
 			}
@@ -91,8 +97,10 @@ type clientBackend struct {
 	info func() Info
 }
 
-func (b clientBackend) Info() Info    { return b.info() }
-func (b clientBackend) NewLane() Lane { return nodeapi.NewLane(b.Client) }
+func (b clientBackend) Info() Info                      { return b.info() }
+func (b clientBackend) Identity() Info                  { return b.info() }
+func (b clientBackend) Leader(raft.GroupID) raft.NodeID { return 1 }
+func (b clientBackend) NewLane() Lane                   { return nodeapi.NewLane(b.Client) }
 
 // startClient starts a server whose backend is a real client of the model.
 func startClient(t testing.TB, m *model, answer func(*flotillav1.Request) *flotillav1.Response, adjust func(*Options)) *Server {

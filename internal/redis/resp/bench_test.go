@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/redis/resp/internal/parser"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -19,12 +20,14 @@ import (
 type instantBackend struct{ shardMap *shardmap.Map }
 
 func newInstant(shards int) *instantBackend {
-	return &instantBackend{&shardmap.Map{Level: protocol.Level2, Shards: make([]shardmap.Assignment, shards)}}
+	return &instantBackend{&shardmap.Map{Level: protocol.Highest, Shards: make([]shardmap.Assignment, shards)}}
 }
 
-func (b *instantBackend) Map() *shardmap.Map { return b.shardMap }
-func (b *instantBackend) Info() Info         { return Info{} }
-func (b *instantBackend) NewLane() Lane      { return b }
+func (b *instantBackend) Map() *shardmap.Map              { return b.shardMap }
+func (b *instantBackend) Info() Info                      { return Info{} }
+func (b *instantBackend) Identity() Info                  { return Info{} }
+func (b *instantBackend) Leader(raft.GroupID) raft.NodeID { return 0 }
+func (b *instantBackend) NewLane() Lane                   { return opsLane(b.Submit) }
 
 func (b *instantBackend) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	resp := &flotillav1.Response{Compared: true, Results: make([]*flotillav1.Result, len(req.Ops))}

@@ -13,7 +13,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
@@ -141,8 +140,7 @@ func runBlockingScript(t *testing.T, addr, setup, blocking, waking string, resp3
 
 func TestBlockingAsRedis(t *testing.T) {
 	redis := startRedis(t)
-	s, m := startModel(t, 16, nil)
-	m.level = protocol.Level2
+	s, _ := startModel(t, 16, nil)
 	for _, script := range blockingScripts {
 		t.Run(script.blocking+" | "+script.waking, func(t *testing.T) {
 			for _, resp3 := range []bool{false, true} {
@@ -242,8 +240,7 @@ func TestWaitingWithoutChanges(t *testing.T) {
 
 // TestPolledStreams checks that a poll finds a new entry, and wakes no client while there is none.
 func TestPolledStreams(t *testing.T) {
-	s, m := startModel(t, 16, func(o *Options) { o.Changes = nil })
-	m.level = protocol.Level2
+	s, _ := startModel(t, 16, func(o *Options) { o.Changes = nil })
 	adder, reader := dial(t, s.Addr().String()), dial(t, s.Addr().String())
 	adder.expect("$3\r\n1-1\r\n", "XADD", "k", "1-1", "f", "v")
 	reader.send(array("XREAD", "BLOCK", "0", "STREAMS", "k", "$"))
@@ -306,8 +303,7 @@ func TestClosingEndsWaits(t *testing.T) {
 		"BZPOPMAX k T", "BZMPOP T 1 k MIN", "XREAD BLOCK T STREAMS s $", "XREADGROUP GROUP g c BLOCK T STREAMS s >",
 		"ONCE idT 60 BLPOP k T",
 	}
-	s, m := startModel(t, 1, nil)
-	m.level = protocol.Level8
+	s, _ := startModel(t, 1, nil)
 	dial(t, s.Addr().String()).expect("+OK\r\n", "XGROUP", "CREATE", "s", "g", "$", "MKSTREAM")
 	wants := map[string]string{"0": "+PONG\r\n", "1000000": "+PONG\r\n*-1\r\n+PONG\r\n"}
 	var clients sync.WaitGroup
@@ -338,7 +334,6 @@ func TestClosingEndsWaits(t *testing.T) {
 func TestBlockingClientsHearNoOutage(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		s, m := startModel(t, 16, func(o *Options) { o.RequestTimeout = 10 * time.Millisecond })
-		m.level = protocol.Level2
 		failWith := func(code flotillav1.Code, times int32) {
 			m.mu.Lock()
 			defer m.mu.Unlock()

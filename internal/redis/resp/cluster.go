@@ -5,8 +5,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
-	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -28,8 +26,6 @@ type cluster struct {
 	clock   ClusterClock
 	// cachedSharding caches the sharding, which never changes.
 	cachedSharding atomic.Pointer[shardmap.Sharding]
-	// cachedLevel caches the feature level, which never decreases.
-	cachedLevel atomic.Uint32
 }
 
 // now is the time that decides when keys expire, with the precision of this machine's clock.
@@ -56,27 +52,15 @@ func (c *cluster) sharding() shardmap.Sharding {
 
 // level is the feature level, 0 if it is not known yet.
 func (c *cluster) level() uint32 {
-	if level := c.cachedLevel.Load(); level == protocol.Highest {
-		return level
+	if m := c.backend.Map(); m != nil {
+		return m.Level
 	}
-	m := c.backend.Map()
-	if m == nil {
-		return 0
-	}
-	c.cachedLevel.Store(m.Level)
-	return m.Level
+	return 0
 }
 
-// requestMax returns how many operations and bytes a request may have.
-func (c *cluster) requestMax() (ops, bytes int) { return limits.RequestLimitsAt(c.level()) }
-
-// allowsCrossShard reports whether a request may have keys in several shards.
-func (c *cluster) allowsCrossShard() bool { return c.level() >= protocol.Level2 }
-
-// frameGroup returns the group of a shard. It returns 0 if the feature level is too low to send the commands for
-// different shards of a group together, as a frame or as a request with Request.Spread set.
+// frameGroup returns the group of a shard, or 0 if there is no map yet.
 func (c *cluster) frameGroup(shard shardmap.ShardID) raft.GroupID {
-	if m := c.backend.Map(); m != nil && m.Level >= protocol.Level3 {
+	if m := c.backend.Map(); m != nil {
 		return m.Shards[shard].Group
 	}
 	return 0

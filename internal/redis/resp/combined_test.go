@@ -6,7 +6,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
@@ -69,23 +68,12 @@ func TestACombinedReadHasNoUnknownOutcome(t *testing.T) {
 	})
 }
 
-// TestSetEntersFramesOfProgramsFromLevel7 protects leaders of earlier releases, which would refuse it there.
-func TestSetEntersFramesOfProgramsFromLevel7(t *testing.T) {
-	op, _ := new(putOp).set([]byte("k"), nil)
-	for level, want := range map[uint32]bool{protocol.Level6: false, protocol.Level7: true} {
-		c := &cluster{backend: &model{level: level}}
-		if got := c.asRun(shapeOK, []*flotillav1.Op{op}).GetRun().Quick; got != want {
-			t.Errorf("at level %d, SET is quick: %v", level, got)
-		}
-	}
-}
-
 func TestLargeValuesStayOutOfTheLog(t *testing.T) {
 	onOneShard(t, func(t *testing.T, _ *Server, m *model, c *rawClient) {
 		c.expect("+OK\r\n", "SET", "k", kib(100))
 		m.expectRequests(t, 1)
-		// Only the first pipeline tries a combined request.
-		for i, requests := range []int{4, 3} {
+		// Only the first pipeline tries a combined request: as a frame, and then as operations.
+		for i, requests := range []int{5, 3} {
 			c.sendLines("INCR n; GET k; INCR n")
 			c.expectReplies(":"+itoa(int64(2*i+1)), "$102400", ":"+itoa(int64(2*i+2)))
 			m.expectRequests(t, requests)

@@ -55,10 +55,9 @@ func parameters() []parameter {
 		{"maxmemory-policy", constant("noeviction"), neverEvicts},
 		{"min-replicas-to-write", constant("0"), onMajority},
 		{"min-slaves-to-write", constant("0"), onMajority},
-		{keyevents.Name, enabledNotifications,
-			"the only events are del (g) and expired (x), with K and E, until you upgrade all nodes and run flotilla upgrade finish"},
+		{keyevents.Name, enabledNotifications, "the cluster has no shards yet"},
 		{"port", func(s *Server) string { return strconv.Itoa(s.tcpPort()) }, needsRestart},
-		{"proto-max-bulk-len", func(s *Server) string { return itoa(int64(limits.StringBytesMaxAt(s.level()))) }, "the largest size of values is fixed"},
+		{"proto-max-bulk-len", constant(itoa(limits.StringBytesMax)), "the largest size of values is fixed"},
 		{"replicaof", constant(""), errImmutable},
 		{"requirepass", func(s *Server) string { return s.options.Password }, needsRestart},
 		{"save", constant(""), ""},
@@ -82,11 +81,10 @@ func enabledNotifications(s *Server) string {
 func (p *parameter) refusalReason(s *Server, value string) string {
 	current := p.value(s)
 	if p.name == keyevents.Name {
-		classes, ok := keyevents.Parse(value)
-		switch {
+		switch _, ok := keyevents.Parse(value); {
 		case !ok:
 			return errEventClass
-		case s.feed.available() && (keyevents.Default.Has(classes) || s.feed.notifier.classes.canStore()):
+		case s.feed.available():
 			return ""
 		}
 	}

@@ -121,7 +121,7 @@ func newConn(s *Server, nc net.Conn, p port, id uint64) *conn {
 	c.owner = s.pool.gate.Connect(admit.Redis, fmt.Sprint(nc.RemoteAddr()), c.disconnect)
 	c.pipe = newPipe(s.backend.NewLane(), &s.cluster, s.pool, c.owner, s.options.RequestTimeout)
 	c.job.c = c
-	c.forwarding.backend, _ = s.backend.(leaderBackend)
+	c.forwarding.backend = s.backend
 	c.mailbox = &mailbox{pipe: c.pipe, login: new(login), giveUp: c.dropSlow, finder: p.finder}
 	if addr, isTCP := nc.RemoteAddr().(*net.TCPAddr); isTCP && p.finder != nil {
 		c.mailbox.clientAddr = addr.AddrPort().Addr().Unmap()

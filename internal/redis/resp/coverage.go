@@ -5,37 +5,30 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/hashslot"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/redis/resp/internal/finder"
 )
 
 // coverage selects the keys that a keyspace command such as SCAN reports. Clients of the finder port combine the
-// replies of all nodes, so all nodes must partition the keys by the same rule, even if they run different releases.
+// replies of all nodes, so all nodes must partition the keys by the same rule.
 type coverage uint8
 
 const (
 	allKeys coverage = iota
-	// ownShards covers this node's share of the shards. It is the only rule that release 0.3.0 supports.
+	// ownShards covers this node's share of the shards.
 	ownShards
 	// ownSlots covers this node's hash slots, as in Redis Cluster.
 	ownSlots
 )
 
-// coverage returns the rule for the job's command. pattern may be nil.
-func (j *job) coverage(pattern []byte) coverage {
+// coverage returns the rule for the job's command.
+func (j *job) coverage() coverage {
 	switch {
 	case j.c.finder == nil || !j.cmd.Reads():
 		return allKeys
 	case j.is("dbsize"):
 		return ownShards
-	case j.c.server.level() >= protocol.Level4:
-		return ownSlots
-	case hasLiteralTag(pattern) && j.c.mailbox.reportsKey(pattern):
-		// Some clients ask only the node that owns the tag's hash slot, so that node must report all matching keys.
-		// Clients that ask all nodes may then get a key twice.
-		return allKeys
 	}
-	return ownShards
+	return ownSlots
 }
 
 // includesKey reports whether the reply should include a key that the scan has found.
@@ -47,7 +40,7 @@ func (j *job) includesKey(c coverage, key []byte) bool {
 	return j.is("scan") && j.c.roster().HasGivenAway(hashslot.Slot(key), time.Now())
 }
 
-// share is what a command on all keys covers. A scan keeps its share even if the cluster's feature level rises.
+// share is what a command on all keys covers.
 type share struct {
 	coverage coverage
 	// The command reads the shards from first to end, exclusive.

@@ -12,7 +12,6 @@ import (
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
@@ -209,38 +208,6 @@ func TestRenamingLosesNoWrite(t *testing.T) {
 	}
 }
 
-// TestBeforeTheUpgradeIsFinished checks commands on several shards at feature level 1. They could not be atomic, so
-// they are refused with the reason.
-func TestBeforeTheUpgradeIsFinished(t *testing.T) {
-	s, m := startModel(t, 64, nil)
-	m.level = 1
-	c := dial(t, s.Addr().String())
-	const refusal = "-" + errCrossShardNeedsUpgrade + "\r\n"
-	if !strings.Contains(refusal, "flotilla upgrade finish") {
-		t.Errorf("%q does not say what to do", refusal)
-	}
-	if !strings.Contains(refusal, "{tag}") {
-		t.Errorf("%q does not say what works until then", refusal)
-	}
-	for _, command := range []string{"MSET a 1 b 2", "MSETNX a 1 b 2", "RENAME a b", "RENAMENX a b", "COPY a b", "MGET a b", "TOUCH a b", "DEL a b"} {
-		c.expect(refusal, strings.Fields(command)...)
-	}
-	for _, command := range []string{"MSET a 1 b 2", "MGET a b", "SET b 2", "RENAME a b"} {
-		c.expect("+OK\r\n", "MULTI")
-		c.expect("+QUEUED\r\n", "SET", "a", "1")
-		c.expect("+QUEUED\r\n", strings.Fields(command)...)
-		c.expect(refusal, "EXEC")
-	}
-	c.expect(":0\r\n", "EXISTS", "a")
-	c.expect(":0\r\n", "EXISTS", "b")
-	c.expect("+OK\r\n", "MSET", "{a}1", "1", "{a}2", "2")
-	c.expect("+OK\r\n", "RENAME", "{a}1", "{a}3")
-	c.expect("*2\r\n$1\r\n2\r\n$1\r\n1\r\n", "MGET", "{a}2", "{a}3")
-	c.expect(":2\r\n", "DEL", "{a}2", "{a}3")
-	m.level = protocol.Level2
-	c.expect("+OK\r\n", "MSET", "a", "1", "b", "2")
-}
-
 func shardNumber(key string, shards int) uint64 {
 	return uint64(shardmap.Shard([]byte(key), shards))
 }
@@ -327,12 +294,11 @@ func TestMoreThanARequestTakes(t *testing.T) {
 	}
 	c := dial(t, s.Addr().String())
 	c.expect("+OK\r\n", "MSET", "a", "1", "b", "2")
-	opsMax, _ := s.requestMax()
 	for _, name := range []string{"MGET", "EXISTS", "TOUCH", "DEL", "UNLINK"} {
 		for _, keys := range [][]string{{"a"}, {"a", "b"}} {
 			c.expect("-UNSUPPORTED the answer is too large\r\n", append([]string{name}, slices.Repeat(keys, 6)...)...)
-			c.expectPrefix("-UNSUPPORTED the request has more than", name+strings.Repeat(" "+strings.Join(keys, " "), opsMax+1))
 		}
+		c.expectPrefix("-UNSUPPORTED the request has more than", name+strings.Repeat(" a b", limits.RequestOpsMax/2+1))
 	}
 	c.expect(":2\r\n", "EXISTS", "a", "b")
 }
@@ -351,14 +317,11 @@ func TestLargeTransactions(t *testing.T) {
 			t.Errorf("EXEC: %.200q, want %q", got, want)
 		}
 	}
-	largeDel := []string{"DEL"}
-	for i := range limits.EntryOpsMax {
-		largeDel = append(largeDel, fmt.Sprint("k", i))
-	}
+	largeDel := append([]string{"DEL"}, slices.Repeat([]string{"k", "l"}, limits.RequestOpsMax/2)...)
 	big := strings.Repeat("v", 3<<20)
 	c.expect("+OK\r\n", "SET", "big", big)
 	exec("*1\r\n:0\r\n", largeDel)
-	exec("-UNSUPPORTED the request has more than 16384 operations", []string{"SET", "x", "1"}, largeDel)
+	exec("-UNSUPPORTED the request has more than 524288 operations", []string{"SET", "x", "1"}, largeDel)
 	exec("*2\r\n-ERR no such key\r\n:0\r\n", []string{"RENAME", "x", "y"}, largeDel)
 	exec("*2\r\n:1\r\n+OK\r\n", []string{"COPY", "big", "a"}, []string{"RENAME", "a", "b"})
 	c.expect(":1\r\n", "EXISTS", "x", "a", "b")

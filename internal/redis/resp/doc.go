@@ -10,7 +10,6 @@
 //   - A lane ([Lane]) runs the requests of one connection in the cluster.
 //   - A frame holds small commands for one group in encoded form. The frames of many connections share a request.
 //   - A job is the command that a connection's reader is working on.
-//   - The feature level says which features all nodes support. It rises when an operator finishes an upgrade.
 //   - A leader is the leader of the Raft group that serves a key. A Run is an operation that asks the
 //     leader to run a Redis command.
 //   - A part is the operations of one command that travel together. Only a transaction has several parts.
@@ -130,8 +129,7 @@
 //   - Commands with several keys and MULTI with EXEC are atomic, and their values are from one point in time.
 //     WATCH remembers the versions of keys, and EXEC compares them in the same request. For absent keys,
 //     see absentkeys.go.
-//     A command is refused if it has more keys or values than a request may have, or if its keys are in different
-//     shards below feature level 2.
+//     A command is refused if it has more keys or values than a request may have.
 //   - Outside MULTI and scripts, DBSIZE, KEYS and FLUSHALL work shard by shard.
 //   - An error that begins with NOTAPPLIED means that the command had no effect and may succeed later.
 //     If that is not certain, the error begins with "UNKNOWN outcome unknown". No error makes a client

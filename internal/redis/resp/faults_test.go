@@ -205,8 +205,7 @@ func heapBytes() int {
 
 // TestManyKeys sends commands with more keys than a connection may have operations in progress.
 func TestManyKeys(t *testing.T) {
-	s, m := startModel(t, 256, nil)
-	m.level = protocol.Level3
+	s, _ := startModel(t, 256, nil)
 	c := dial(t, s.Addr().String())
 	keys := []string{"EXISTS"}
 	for i := range 3 * pipeline.OpsMax {

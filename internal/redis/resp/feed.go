@@ -8,18 +8,18 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/follow"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 	"github.com/flotilla-kv/flotilla/internal/redis/resp/internal/tracking"
 )
 
 // Names reports which keys of the cluster change, for client-side caching and keyspace notifications. It passes on
-// only the names of the keys, not their values. If it also has a method StoreSetting(ctx context.Context, name, value
-// string) error, which changes a setting of the cluster, CONFIG SET can enable notifications of writes.
+// only the names of the keys, not their values.
 type Names interface {
 	// FollowNames calls the function notify with each change, until ctx ends or the watch fails.
 	// The first change of each shard is NamesResumed.
 	FollowNames(ctx context.Context, notify func(Change)) error
+	// StoreSetting changes a setting of the cluster. CONFIG SET uses it to enable notifications of writes.
+	StoreSetting(ctx context.Context, name, value string) error
 }
 
 // Change is an event in a shard.
@@ -55,7 +55,7 @@ const (
 	feedStartWaitMax = time.Second
 	// feedLinger is how long the feed keeps running after its last client has left, in case others arrive.
 	feedLinger = time.Minute
-	// feedPause is the retry interval after a failure, or while the cluster's feature level is too low.
+	// feedPause is the retry interval after a failure, or while the node has no shard map.
 	feedPause = time.Second
 )
 
@@ -77,8 +77,7 @@ type feed struct {
 func newFeed(s *Server) *feed {
 	ctx, stop := context.WithCancel(context.Background())
 	f := &feed{names: s.options.Names, cluster: &s.cluster, trackers: s.trackers, stop: stop}
-	store, _ := s.options.Names.(settingStore)
-	f.notifier = &notifier{hub: s.pubsub, classes: notificationClasses{cluster: &s.cluster, hub: s.pubsub, store: store}}
+	f.notifier = &notifier{hub: s.pubsub, classes: notificationClasses{cluster: &s.cluster, hub: s.pubsub, names: f.names}}
 	onFailure := func(err error) {
 		if !errors.Is(err, errNoNames) {
 			s.options.Logger.Warn("resp: cannot follow the changes of keys, trying again", "error", err)
@@ -92,8 +91,8 @@ func newFeed(s *Server) *feed {
 
 var errNoNames = errors.New("the cluster does not tell of changes")
 
-// available reports whether the cluster supports watching all keys.
-func (f *feed) available() bool { return f.names != nil && f.cluster.level() >= protocol.Level3 }
+// available reports whether the server can watch all keys.
+func (f *feed) available() bool { return f.names != nil && f.cluster.backend.Map() != nil }
 
 // wait blocks until the feed covers all shards, but at most for feedStartWaitMax, because a group may be down. The
 // caller must have called Join.

@@ -10,7 +10,6 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/hashslot"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -95,43 +94,38 @@ func TestOnlyTheFinderPortIsAClusterAndASentinel(t *testing.T) {
 	}
 }
 
-// TestTheFinderPortReportsItsShareOfKeys checks which keys a node lists. Below feature level 4 it divides them by
-// shard, because other nodes may run release 0.3.0, which knows no other rule.
+// TestTheFinderPortReportsItsShareOfKeys checks which keys a node lists.
 func TestTheFinderPortReportsItsShareOfKeys(t *testing.T) {
-	for _, level := range []uint32{protocol.Level3, protocol.Level4} {
-		nodes := &threeNodes{model: newModel(16, 4)}
-		nodes.level = level
-		t.Cleanup(nodes.close)
-		redisAddr, finderAddr := serveFinder(t, nodes, nil)
-		redis, finder := dial(t, redisAddr), dial(t, finderAddr)
-		keys := make([]string, 40)
-		for i := range keys {
-			keys[i] = fmt.Sprintf("{%d}key", i)
-			redis.expect("+OK\r\n", "set", keys[i], "v")
-		}
-		check := func(pattern, key string, want bool) {
-			for _, command := range []string{"keys ", "scan 0 count 1000 match "} {
-				if got := finder.do(strings.Fields(command + pattern)...); strings.Contains(got, key) != want {
-					t.Errorf("level %d: %s%s lists %s: %v, want %v", level, command, pattern, key, !want, want)
-				}
-			}
-		}
-		shardShareCount := 0
-		for _, key := range keys {
-			inShards := shardmap.Shard([]byte(key), 16) < 16/3
-			inSlots := hashslot.Slot([]byte(key)) <= hashslot.Count/3
-			if inShards {
-				shardShareCount++
-			}
-			isListed := (level == protocol.Level4 && inSlots) || (level < protocol.Level4 && inShards)
-			check("*", key, isListed)
-			check("{*}key", key, isListed)
-			check(key+"*", key, isListed || inSlots)
-		}
-		finder.expect(fmt.Sprintf(":%d\r\n", shardShareCount), "dbsize")
-		finder.expect("+OK\r\n", "flushall")
-		redis.expect(":0\r\n", "dbsize")
+	nodes := &threeNodes{model: newModel(16, 4)}
+	t.Cleanup(nodes.close)
+	redisAddr, finderAddr := serveFinder(t, nodes, nil)
+	redis, finder := dial(t, redisAddr), dial(t, finderAddr)
+	keys := make([]string, 40)
+	for i := range keys {
+		keys[i] = fmt.Sprintf("{%d}key", i)
+		redis.expect("+OK\r\n", "set", keys[i], "v")
 	}
+	check := func(pattern, key string, want bool) {
+		for _, command := range []string{"keys ", "scan 0 count 1000 match "} {
+			if got := finder.do(strings.Fields(command + pattern)...); strings.Contains(got, key) != want {
+				t.Errorf("%s%s lists %s: %v, want %v", command, pattern, key, !want, want)
+			}
+		}
+	}
+	shardShareCount := 0
+	for _, key := range keys {
+		inShards := shardmap.Shard([]byte(key), 16) < 16/3
+		inSlots := hashslot.Slot([]byte(key)) <= hashslot.Count/3
+		if inShards {
+			shardShareCount++
+		}
+		check("*", key, inSlots)
+		check("{*}key", key, inSlots)
+		check(key+"*", key, inSlots)
+	}
+	finder.expect(fmt.Sprintf(":%d\r\n", shardShareCount), "dbsize")
+	finder.expect("+OK\r\n", "flushall")
+	redis.expect(":0\r\n", "dbsize")
 }
 
 // upgradingCluster is a cluster whose feature level can rise.
@@ -143,7 +137,6 @@ type upgradingCluster struct {
 func (c *upgradingCluster) Map() *shardmap.Map {
 	m := c.threeNodes.Map()
 	if c.finished.Load() {
-		m.Level = protocol.Level4
 	}
 	return m
 }
@@ -164,7 +157,6 @@ func TestAScanKeepsItsShareIfTheUpgradeIsFinished(t *testing.T) {
 
 func TestAScanMissesNoKeysIfSlotsMove(t *testing.T) {
 	nodes := &threeNodes{model: newModel(16, 4)}
-	nodes.level = protocol.Level4
 	t.Cleanup(nodes.close)
 	_, addr := serveFinder(t, nodes, nil)
 	c, listener := dial(t, addr), dial(t, addr)

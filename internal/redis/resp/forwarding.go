@@ -30,8 +30,7 @@ func (p *portForwarding) add(c *conn) {
 	sum.Commands += c.forwarding.commands.Load()
 }
 
-// Forwarding returns the counts of the Redis port and of the finder port. It visits all connections. Without a backend
-// that knows its leaders, no command counts as forwarded.
+// Forwarding returns the counts of the Redis port and of the finder port. It visits all connections.
 func (s *Server) Forwarding() (redis, finder Forwarding) {
 	s.conns.mu.Lock()
 	defer s.conns.mu.Unlock()
@@ -42,19 +41,10 @@ func (s *Server) Forwarding() (redis, finder Forwarding) {
 	return sum.redis, sum.finder
 }
 
-// leaderBackend is a Backend that knows which groups its node leads.
-type leaderBackend interface {
-	Backend
-	// Leader returns the node that leads a group. It may return 0 if that is another node. It is called for each key, so
-	// it must be cheap.
-	Leader(raft.GroupID) raft.NodeID
-}
-
 // forwardingCounter counts the commands of one connection, so that connections share no counter. Only the reader
 // changes it.
 type forwardingCounter struct {
-	// backend may be nil.
-	backend leaderBackend
+	backend Backend
 	// self caches the ID of this node.
 	self raft.NodeID
 	// hasKey and isForwarded describe the current command.
@@ -69,11 +59,11 @@ func (f *forwardingCounter) addKey(shard shardmap.ShardID) {
 		f.hasKey = true
 		f.commands.Add(1)
 	}
-	if f.isForwarded || f.backend == nil {
+	if f.isForwarded {
 		return
 	}
 	if f.self == 0 {
-		f.self = raft.NodeID(identityOf(f.backend).NodeID)
+		f.self = raft.NodeID(f.backend.Identity().NodeID)
 	}
 	if m := f.backend.Map(); m != nil && f.backend.Leader(m.Shards[shard].Group) != f.self {
 		f.isForwarded = true

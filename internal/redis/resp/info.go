@@ -96,7 +96,7 @@ func selectsSection(args [][]byte, section infoSection) bool {
 
 func serverLines(s *Server) []string {
 	uptime := time.Since(s.stats.started)
-	info := identityOf(s.options.Backend)
+	info := s.options.Backend.Identity()
 	hz := s.settings.number(hzSetting)
 	return []string{
 		"redis_version:" + redisVersion,
@@ -220,7 +220,7 @@ func cpuLines(*Server) []string {
 }
 
 func replicationLines(s *Server) []string {
-	info := identityOf(s.options.Backend)
+	info := s.options.Backend.Identity()
 	return []string{"role:master", "connected_slaves:0", "master_failover_state:no-failover", "master_replid:" + finder.RunID(info.ClusterID, info.NodeID),
 		fmt.Sprintf("repl_backlog_size:%d", s.settings.number(backlogSetting))}
 }

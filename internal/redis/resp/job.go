@@ -12,7 +12,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/internal/redis/resp/internal/pipeline"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
@@ -21,17 +20,11 @@ import (
 
 // Errors of several commands.
 const (
-	errSyntax                 = "ERR syntax error"
-	errCrossShardNeedsUpgrade = unsupported + "keys in different shards cannot be used together until the upgrade of the cluster is finished: run flotilla upgrade finish, or give the keys a common {tag}"
-	errNoShards               = notApplied + "the cluster has no shards yet; flotilla status says why"
-	errReserved               = unsupported + "no key can begin with the bytes ff fe 66 6c 6f 74 00 ff"
-	errValueTooLarge          = errTooLarge
+	errSyntax        = "ERR syntax error"
+	errNoShards      = notApplied + "the cluster has no shards yet; flotilla status says why"
+	errReserved      = unsupported + "no key can begin with the bytes ff fe 66 6c 6f 74 00 ff"
+	errValueTooLarge = errTooLarge
 )
-
-// errUpgradeFirst returns the error line for a feature that needs a higher feature level.
-func errUpgradeFirst(what string) string {
-	return unsupported + "there is no " + what + " until the upgrade of the cluster is finished: run flotilla upgrade finish"
-}
 
 var errKeyLength = fmt.Sprintf(unsupported+"a key has 1 to %d bytes", limits.KeyBytesMax)
 
@@ -147,19 +140,13 @@ func (j *job) shardsOf(keys [][]byte) ([]shardmap.ShardID, bool) {
 	return pipeline.DistinctShards(shards), true
 }
 
-// mayCrossShards reports whether a request may have keys in these shards. If not, the reply is an error.
-// Inside EXEC that is decided for the transaction as a whole.
-func (j *job) mayCrossShards(shards []shardmap.ShardID) bool {
-	return len(shards) < 2 || j.exec != nil || j.c.server.allowsCrossShard() || j.failed(errCrossShardNeedsUpgrade)
-}
-
 // fitsRequest checks the size of a request. If it returns false, the reply is an error that names the limit.
 func (j *job) fitsRequest(ops, bytes int) bool {
-	switch opsMax, bytesMax := j.c.server.requestMax(); {
-	case bytes > bytesMax:
-		return j.failed(fmt.Sprintf(unsupported+"the request is larger than %d MiB", bytesMax>>20))
-	case ops > opsMax:
-		return j.failed(fmt.Sprintf(unsupported+"the request has more than %d operations and conditions", opsMax))
+	switch {
+	case bytes > limits.RequestBytesMax:
+		return j.failed(fmt.Sprintf(unsupported+"the request is larger than %d MiB", limits.RequestBytesMax>>20))
+	case ops > limits.RequestOpsMax:
+		return j.failed(fmt.Sprintf(unsupported+"the request has more than %d operations and conditions", limits.RequestOpsMax))
 	}
 	return true
 }
@@ -184,7 +171,7 @@ func (j *job) partOn(shards []shardmap.ShardID) pipeline.Part {
 func (j *job) addPerKey(keys [][]byte, s shape, isWrite bool, initial reply.Reply, newOp func(key []byte) *flotillav1.Op) {
 	keys = j.storedKeys(keys)
 	shards, ok := j.shardsOf(keys)
-	if !ok || !j.mayCrossShards(shards) {
+	if !ok {
 		return
 	}
 	bytes := argsBytes(keys)
@@ -227,7 +214,7 @@ func (j *job) write(key []byte, size int, s shape, op *flotillav1.Op, moreOps ..
 	if !ok {
 		return
 	}
-	if size > limits.StringBytesMaxAt(j.c.server.level())+limits.KeyBytesMax {
+	if size > limits.StringBytesMax+limits.KeyBytesMax {
 		j.fail(errValueTooLarge)
 		return
 	}
@@ -298,14 +285,12 @@ func (j *job) sendToLeader(args [][]byte, keyPositions []int, isRead bool, wakeu
 // write, and is first sent as a read.
 func (j *job) describeScript(run *flotillav1.Run) (isTrial bool) {
 	s := j.slot.script
-	// Below level 8, a leader may ignore the flag IsTrial. It would let the script write, without a guard against a second run.
-	knowsTrials := j.c.server.level() >= protocol.Level8
 	// A leader takes EVAL for a write, unless it has the flag. A script that has declared no-writes never ends early.
-	run.IsTrial = knowsTrials && run.Reads && !j.cmd.Reads()
+	run.IsTrial = run.Reads && !j.cmd.Reads()
 	if j.exec != nil {
 		return false
 	}
-	mayBeTried := knowsTrials && !run.Reads && run.Once == nil
+	mayBeTried := !run.Reads && run.Once == nil
 	trials := script.TrialsOf(s)
 	isTrial = mayBeTried && trials.Next()
 	if isTrial {
@@ -336,7 +321,7 @@ func (j *job) shardsOfRun(run *flotillav1.Op) ([]shardmap.ShardID, bool) {
 	if ok && len(shards) == 0 {
 		shards, ok = j.anyShard()
 	}
-	return shards, ok && j.mayCrossShards(shards)
+	return shards, ok
 }
 
 // receipt returns what the leader needs to store or find the receipt of the job's command, or nil without ONCE.

@@ -81,7 +81,7 @@ func runKeys(j *job) {
 	heldBytes := 0
 	var reserved reservation
 	defer reserved.release(j.c.owner)
-	rule := j.coverage(pattern)
+	rule := j.coverage()
 	ok := j.eachShard(rule, func(start []byte) *flotillav1.Op {
 		return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, Prefix: prefix, Limit: keysPerRequest, KeysOnly: true}}}
 	}, func(page *flotillav1.Result) bool {
@@ -108,7 +108,7 @@ func runDBSize(j *job) {
 	dbPrefix := keyname.InDatabase(j.c.session.database, nil)
 	u := j.c.mailbox.login.restrictedUser()
 	needsNames := u != nil && !u.ReadsDatabase(j.c.session.database)
-	ok := j.eachShard(j.coverage(nil), func(start []byte) *flotillav1.Op {
+	ok := j.eachShard(j.coverage(), func(start []byte) *flotillav1.Op {
 		return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, Prefix: dbPrefix, KeysOnly: needsNames, CountOnly: !needsNames}}}
 	}, func(r *flotillav1.Result) bool {
 		total += int64(r.GetCount()) - int64(len(r.GetPairs())-len(j.keysOf(r)))
@@ -130,7 +130,7 @@ func runFlush(j *job) {
 	switch {
 	case j.is("flushall"):
 		clearOp.Prefix = nil
-	case j.c.session.database == 0 && j.c.server.allowsCrossShard():
+	case j.c.session.database == 0:
 		// Start at the lowest possible key, because a Clear without bounds would delete all databases.
 		clearOp.Start = []byte{0}
 	}

@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
@@ -57,8 +56,7 @@ func TestLargeRepliesThatAreReadSlowly(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			loopback.Virtual(t, func(t *testing.T) {
-				s, m := startModel(t, 16, func(o *Options) { o.HeldBytesMax = 4 * shareBytes })
-				m.level = protocol.Level3
+				s, _ := startModel(t, 16, func(o *Options) { o.HeldBytesMax = 4 * shareBytes })
 				c := dial(t, s.Addr().String())
 				var reads, writes string
 				for i := range keys {

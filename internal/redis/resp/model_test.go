@@ -21,6 +21,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
@@ -36,12 +37,11 @@ import (
 type model struct {
 	keyWatchers keyWatchers
 	shards      []modelShard
-	// level is the cluster's feature level.
-	level   uint32
-	pubsub  *pubsub.Hub
-	work    chan func()
-	workers sync.WaitGroup
-	noMap   atomic.Bool
+	shardMap    *shardmap.Map
+	pubsub      *pubsub.Hub
+	work        chan func()
+	workers     sync.WaitGroup
+	noMap       atomic.Bool
 	// mapCalls counts the calls of Map while noMap is true.
 	mapCalls atomic.Int32
 
@@ -76,10 +76,12 @@ const modelGroups = 4
 // modelResponseMax is the size limit of a response, as in a real cluster.
 const modelResponseMax = limits.RequestResultBytesMax
 
-// newModel returns a model at feature level 2 with the given numbers of shards and worker goroutines.
+// newModel returns a model with the given numbers of shards and worker goroutines.
 func newModel(shards, workers int) *model {
-	m := &model{pubsub: pubsub.New(pubsub.Options{}), shards: make([]modelShard, shards), level: protocol.Level2, work: make(chan func(), 1<<16)}
+	m := &model{pubsub: pubsub.New(pubsub.Options{}), shards: make([]modelShard, shards), work: make(chan func(), 1<<16)}
+	m.shardMap = &shardmap.Map{Revision: 1, Level: protocol.Highest, Shards: make([]shardmap.Assignment, shards)}
 	for i := range m.shards {
+		m.shardMap.Shards[i].Group = raft.GroupID(2 + i%modelGroups)
 		m.shards[i].keys = make(map[string]modelEntry)
 		m.shards[i].lastPuts = make(map[string]uint64)
 	}
@@ -107,11 +109,7 @@ func (m *model) Map() *shardmap.Map {
 		m.mapCalls.Add(1)
 		return nil
 	}
-	shards := make([]shardmap.Assignment, len(m.shards))
-	for i := range shards {
-		shards[i].Group = raft.GroupID(2 + i%modelGroups)
-	}
-	return &shardmap.Map{Revision: 1, Level: m.level, Shards: shards}
+	return m.shardMap
 }
 
 func (m *model) Info() Info {
@@ -125,7 +123,47 @@ func (m *model) Info() Info {
 	return Info{ClusterID: "0b5cf2a4-1ee2-4b92-a5c5-9b7c9e3f3a10", NodeID: 1, NodeName: "model", Keys: keys}
 }
 
-func (m *model) NewLane() Lane { return m }
+func (m *model) Identity() Info                  { return m.Info() }
+func (m *model) Leader(raft.GroupID) raft.NodeID { return 1 }
+func (m *model) NewLane() Lane                   { return opsLane(m.Submit) }
+
+// opsLane is a Lane for a backend that knows only operations. It gets the commands of a frame as a spread request.
+type opsLane func(*flotillav1.Request, func(*flotillav1.Response, error))
+
+func (opsLane) SetSerial() {}
+
+func (submit opsLane) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
+	if len(req.Frame) == 0 {
+		submit(req, done)
+		return
+	}
+	q := &flotillav1.Request{Id: req.Id, Spread: true, Session: req.Session, Owner: req.Owner, TimeoutMs: req.TimeoutMs, GraceMs: req.GraceMs, ReplyBytes: req.ReplyBytes}
+	// ends has the index after the last operation of each command.
+	var ends []int
+	for _, command := range frame.Commands(bytes.Clone(req.Frame)) {
+		q.Shard = uint64(command.Shard)
+		if command.Kind&frame.Writes != 0 {
+			q.ReplyBytes = frame.CommandBytesMax // A group refuses a write with a larger reply in a frame.
+		}
+		q.Ops, _ = wire.AppendOps(q.Ops, command)
+		ends = append(ends, len(q.Ops))
+	}
+	submit(q, func(resp *flotillav1.Response, err error) {
+		switch {
+		case resp.GetCode() == flotillav1.Code_INVALID, resp.GetNeedBytes() > 0:
+			resp = &flotillav1.Response{Compared: true, Frame: frame.Refusals(len(ends))}
+		case err == nil && resp.Code == flotillav1.Code_OK:
+			results, begin := resp.Results, 0
+			resp = &flotillav1.Response{Compared: true}
+			for _, end := range ends {
+				if end <= len(results) {
+					resp.Frame, begin = wire.AppendAnswer(resp.Frame, results[begin:end]), end
+				}
+			}
+		}
+		done(resp, err)
+	})
+}
 
 func (m *model) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	m.work <- func() {
@@ -169,7 +207,7 @@ func (m *model) versions(keys [][]byte) []uint64 {
 }
 
 func (m *model) do(req *flotillav1.Request) *flotillav1.Response {
-	if req.GetTxn().GetStep() == flotillav1.Txn_READ && m.level >= protocol.Level2 {
+	if req.GetTxn().GetStep() == flotillav1.Txn_READ {
 		return m.shards[req.Shard].readAbsent(req.Txn.Parts[0])
 	}
 	if err := m.check(req); err != nil {
@@ -265,17 +303,13 @@ func (m *model) check(req *flotillav1.Request) error {
 	if len(req.Ops) == 0 {
 		return fmt.Errorf("no ops")
 	}
-	opsMax, _ := limits.RequestLimitsAt(m.level)
-	if n := len(req.Ops) + len(req.Otherwise) + len(req.Compares); n > opsMax {
+	if n := len(req.Ops) + len(req.Otherwise) + len(req.Compares); n > limits.RequestOpsMax {
 		return fmt.Errorf("%d operations and compares", n)
 	}
 	keys := requestKeys(req)
 	isCrossShard := slices.ContainsFunc(keys, func(key []byte) bool {
 		return shardmap.Shard(key, len(m.shards)) != shardmap.Shard(keys[0], len(m.shards))
 	})
-	if isCrossShard && m.level < protocol.Level2 {
-		return fmt.Errorf("keys in different shards at feature level %d", m.level)
-	}
 	if isCrossShard && len(req.Compares) > 0 && onlyGets(req) {
 		return fmt.Errorf("a read of several shards with conditions")
 	}

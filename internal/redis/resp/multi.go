@@ -162,7 +162,7 @@ func runExec(j *job) {
 		j.fail(unsupported + "the replies of commands about the server are too large for one transaction")
 	case len(e.shards) == 0:
 		j.c.session.database = j.selectedDB
-	case !j.mayCrossShards(e.shards), !j.fitsRequest(e.request.Ops+len(keys), e.bytes):
+	case !j.fitsRequest(e.request.Ops+len(keys), e.bytes):
 	default:
 		j.pendingExec = e
 		j.isBarrier = isBarrier
@@ -205,11 +205,11 @@ func (j *job) needsLeader(queued []queued, keys []watchedKey) bool {
 }
 
 // needsLeaderForKeys reports whether a command cannot be expressed as operations, because it names an impossible key or
-// may write a virtual etcd. Below feature level 2 no leader runs commands, so the operations are refused.
+// may write a virtual etcd.
 func (j *job) needsLeaderForKeys(cmd *command, args [][]byte, db int) bool {
 	// As operations, the writes of its other keys would take effect.
 	mayWriteEtcd := db == 0 && slices.ContainsFunc(args, keyname.MayBeEtcd) && cmd.Has("write")
-	return (mayWriteEtcd || cmd.namesImpossibleKey(db, args)) && j.shards() > 0 && j.c.server.allowsCrossShard()
+	return (mayWriteEtcd || cmd.namesImpossibleKey(db, args)) && j.shards() > 0
 }
 
 // start runs the handler of the job's command. If atLeader is true, the command is sent to the leader even if it could

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
@@ -93,13 +92,4 @@ func TestEachWatchOfAnAbsentKeyIsCheckedOnce(t *testing.T) {
 			t.Fatalf("after %s, the leader still tracks the key", ending)
 		}
 	}
-}
-
-func TestWatchOfAnAbsentKeyAtLevel1(t *testing.T) {
-	s, m := startModel(t, 16, nil)
-	m.level = protocol.Level1
-	c := dial(t, s.Addr().String())
-	c.expect("+OK\r\n", "WATCH", "k")
-	c.expect("+OK\r\n", "MULTI")
-	c.expect("*0\r\n", "EXEC")
 }

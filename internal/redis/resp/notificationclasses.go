@@ -9,28 +9,21 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyevents"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
 
-// settingStore is the optional part of Names that changes a setting of the cluster.
-type settingStore interface {
-	StoreSetting(ctx context.Context, name, value string) error
-}
-
 // notificationClasses is the setting notify-keyspace-events as this node knows it.
 //
-// From feature level 8 on, the cluster stores the setting, and the shard map carries it. So it also holds at nodes that
+// The cluster stores the setting, and the shard map carries it. So it also holds at nodes that
 // restart or join. A client may write and subscribe at other nodes as soon as CONFIG SET returns, before their maps have
 // the change. So the node that has made the change also announces it.
 //
 // Until a value is stored, one that only removes letters of the default is only announced, and holds until the nodes
-// restart. Releases up to 0.7.0 promise that, and need no config group for it.
+// restart. Such a change needs no config group.
 type notificationClasses struct {
 	cluster *cluster
 	hub     *pubsub.Hub
-	// store is nil if the server cannot change settings of the cluster.
-	store settingStore
+	names   Names
 	// announced is the newest announcement, or nil.
 	announced atomic.Pointer[announcedClasses]
 }
@@ -57,10 +50,6 @@ func (n *notificationClasses) current() keyevents.Classes {
 	return keyevents.Default
 }
 
-func (n *notificationClasses) canStore() bool {
-	return n.store != nil && n.cluster.level() >= protocol.Level8
-}
-
 // isStored reports whether this node knows that the cluster stores a value.
 func (n *notificationClasses) isStored() bool {
 	announced := n.announced.Load()
@@ -69,7 +58,7 @@ func (n *notificationClasses) isStored() bool {
 
 // set enables exactly the given classes at all nodes. It returns an error line if that may have failed.
 func (n *notificationClasses) set(ctx context.Context, classes keyevents.Classes) (fault string) {
-	if !n.canStore() || (keyevents.Default.Has(classes) && !n.isStored()) {
+	if keyevents.Default.Has(classes) && !n.isStored() {
 		n.hub.Broadcast(keyevents.Name, []byte(classes.String()))
 		return ""
 	}
@@ -77,7 +66,7 @@ func (n *notificationClasses) set(ctx context.Context, classes keyevents.Classes
 		// Many programs repeat the command at each start. They need not depend on the config group.
 		return ""
 	}
-	if err := n.store.StoreSetting(ctx, keyevents.Name, classes.Stored()); err != nil {
+	if err := n.names.StoreSetting(ctx, keyevents.Name, classes.Stored()); err != nil {
 		return unknownOutcome(status.Convert(err).Message())
 	}
 	// Announce what the map says, because another client may have changed the setting again.

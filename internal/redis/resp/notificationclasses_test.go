@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyevents"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -33,11 +32,10 @@ func (s *storedSetting) StoreSetting(_ context.Context, _, value string) error {
 	return nil
 }
 
-func startWithSetting(t *testing.T, level uint32) (*Server, *storedSetting) {
+func startWithSetting(t *testing.T) (*Server, *storedSetting) {
 	setting := new(storedSetting)
 	s, _ := startModel(t, 16, func(o *Options) {
 		m := *o.Backend.Map()
-		m.Level = level
 		setting.shardMap.Store(&m)
 		setting.Backend = o.Backend
 		o.Backend, o.Names = setting, setting
@@ -46,7 +44,7 @@ func startWithSetting(t *testing.T, level uint32) (*Server, *storedSetting) {
 }
 
 func TestNotificationClassesAsRedis(t *testing.T) {
-	s, _ := startWithSetting(t, protocol.Level8)
+	s, _ := startWithSetting(t)
 	ours, reference := dial(t, s.Addr().String()), dial(t, startRedis(t))
 	values := append(strings.Split(keyevents.Syntax, ""), "KEA", "", "AKEmn", "Kg$xe", "dtexzhsl$g", "mEKntexzhsl$g", "KK", "a", "none", "K E", "Kä")
 	for _, value := range values {
@@ -58,26 +56,9 @@ func TestNotificationClassesAsRedis(t *testing.T) {
 	}
 }
 
-// Nodes of release 0.7.0 would send no events of writes, and would forget the setting.
-func TestNotificationsOfWritesNeedLevel8(t *testing.T) {
-	s, setting := startWithSetting(t, protocol.Level7)
-	c := dial(t, s.Addr().String())
-	if got := c.do("config", "set", keyevents.Name, "KEA"); !strings.Contains(got, "run flotilla upgrade finish") {
-		t.Errorf("got %q, want an error that asks to finish the upgrade", got)
-	}
-	c.expect("+OK\r\n", "config", "set", keyevents.Name, "Ex")
-
-	m := *setting.Map()
-	m.Level = protocol.Level8
-	setting.shardMap.Store(&m)
-	c.expect(array(keyevents.Name, "xE"), "config", "get", keyevents.Name)
-	setting.StoreSetting(t.Context(), keyevents.Name, "AK")
-	c.expect(array(keyevents.Name, "AK"), "config", "get", keyevents.Name)
-}
-
-// Programs for release 0.7.0 may send such values at each connection, and different ones.
+// Programs may send such values at each connection, and different ones.
 func TestRemovingDefaultLettersNeedsNoConfigGroup(t *testing.T) {
-	s, setting := startWithSetting(t, protocol.Level8)
+	s, setting := startWithSetting(t)
 	c := dial(t, s.Addr().String())
 	setting.isDown.Store(true)
 	for _, value := range []string{"xE", "", "gxKE"} {
@@ -95,7 +76,7 @@ func TestRemovingDefaultLettersNeedsNoConfigGroup(t *testing.T) {
 }
 
 func TestTheNewestNotificationClassesApply(t *testing.T) {
-	s, setting := startWithSetting(t, protocol.Level8)
+	s, setting := startWithSetting(t)
 	c := dial(t, s.Addr().String())
 	want := func(value string) {
 		t.Helper()

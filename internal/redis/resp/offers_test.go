@@ -26,7 +26,7 @@ func (b *stalledBatches) Submit(q *flotillav1.Request, done func(*flotillav1.Res
 func TestAnOfferDoesNotExtendTheTimeout(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		lane, began := new(stalledBatches), time.Now()
-		p := newPipe(lane, &cluster{backend: new(outage), clock: machineClock{}}, new(pool), nil, requestTimeoutDefault)
+		p := newPipe(opsLane(lane.Submit), &cluster{backend: new(outage), clock: machineClock{}}, new(pool), nil, requestTimeoutDefault)
 		p.replies.recorder.stats = new(stats)
 		s, _ := p.newSlot(demand{})
 		put := &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte("k")}}}

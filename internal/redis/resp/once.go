@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 )
@@ -48,8 +47,6 @@ func (j *job) unwrap() (fault string) {
 		return fmt.Sprintf(unsupported+"ONCE keeps a reply for 1 to %d seconds", limits.OnceSecondsMax)
 	case j.shards() == 0:
 		return errNoShards
-	case j.c.server.level() < protocol.Level3:
-		return errUpgradeFirst("ONCE")
 	}
 	cmd, fault := j.c.commands.lookup(args)
 	if fault != "" {

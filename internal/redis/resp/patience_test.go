@@ -26,7 +26,7 @@ type outage struct {
 }
 
 func (o *outage) Map() *shardmap.Map { return nil }
-func (o *outage) NewLane() Lane      { return o }
+func (o *outage) NewLane() Lane      { return opsLane(o.Submit) }
 
 func (o *outage) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	now := time.Now()
@@ -75,7 +75,7 @@ func playOutage(t *testing.T, seed uint64) {
 	for i := range o.down {
 		o.down[i] = seed%3 == 0 || random.IntN(2) == 0
 	}
-	p := newPipe(o, &cluster{backend: o, clock: machineClock{}}, new(pool), nil, fullTimeout)
+	p := newPipe(o.NewLane(), &cluster{backend: o, clock: machineClock{}}, new(pool), nil, fullTimeout)
 	p.replies.recorder.stats = new(stats)
 	commands := make(chan sentCommand, 10_000)
 	writerDone := make(chan struct{})

@@ -23,8 +23,6 @@ const errUnread = notApplied + "too many replies wait to be read; read while you
 type pipe struct {
 	lane    Lane
 	cluster *cluster
-	// takesFrames is true if the lane accepts frames.
-	takesFrames bool
 	// flushOutput is scratch space for submitDue. Only the reader uses it.
 	flushOutput pipeline.Output
 	// input reads ahead while the reader waits. It may be nil.
@@ -84,19 +82,14 @@ const (
 )
 
 func newPipe(lane Lane, c *cluster, pool *pool, owner *admit.Owner, timeout time.Duration) *pipe {
-	if l, ok := lane.(serialLane); ok {
-		// p.order orders the requests, so the lane need not.
-		l.SetSerial()
-	}
-	_, takesFrames := lane.(frameLane)
+	lane.SetSerial() // p.order orders the requests, so the lane need not.
 	p := &pipe{
-		lane:        lane,
-		cluster:     c,
-		takesFrames: takesFrames,
-		replies:     replies{memory: memory{pool: pool, owner: owner, guess: valueGuessFirst}, ring: newRing(), packAt: packBytesMin},
+		lane:    lane,
+		cluster: c,
+		replies: replies{memory: memory{pool: pool, owner: owner, guess: valueGuessFirst}, ring: newRing(), packAt: packBytesMin},
 	}
 	p.order = pipeline.New(pipeline.Options{
-		Timeout: timeout, Frames: takesFrames, NewRequest: newRequest, AsRun: c.asRun, ReserveLogged: p.reserveLogged,
+		Timeout: timeout, NewRequest: newRequest, AsRun: asRun, ReserveLogged: p.reserveLogged,
 	})
 	p.rereads.dropped = &p.order.Dropped
 	p.reader.L, p.writer.L = &p.mu, &p.mu
@@ -404,7 +397,7 @@ type linger struct {
 func (p *pipe) shouldLinger() bool {
 	ring, l := &p.replies.ring, &p.linger
 	fromSameRead := ring.first().call.arrivedAt == (*ring.at(ring.tail - 1)).call.arrivedAt
-	if !p.takesFrames || !fromSameRead || p.order.StartedCount() == 0 || ring.tail-ring.head > writeSlotsMax {
+	if !fromSameRead || p.order.StartedCount() == 0 || ring.tail-ring.head > writeSlotsMax {
 		if l.armed {
 			l.armed = !l.timer.Stop()
 		}

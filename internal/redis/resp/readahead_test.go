@@ -21,7 +21,7 @@ type downBackend struct {
 	end     time.Time
 }
 
-func (b *downBackend) NewLane() Lane { return b }
+func (b *downBackend) NewLane() Lane { return opsLane(b.Submit) }
 
 func (b *downBackend) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	timeout := time.Duration(req.TimeoutMs) * time.Millisecond

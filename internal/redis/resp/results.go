@@ -5,7 +5,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 	"github.com/flotilla-kv/flotilla/internal/redis/resp/internal/pipeline"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 )
@@ -44,8 +43,6 @@ const (
 	shapeExpireAt
 	// shapePExpireAt is the expiry time in Unix milliseconds.
 	shapePExpireAt
-	// shapeMemory is the size of the key and its value, or null.
-	shapeMemory
 	// shapeRun is the encoded reply of a Run.
 	shapeRun
 )
@@ -234,11 +231,6 @@ func (it *item) fill(replies *replies, c *cluster, results []*flotillav1.Result)
 		*it.dst = reply.Bool(!absent && !unmet)
 	case shapePersist:
 		*it.dst = reply.Bool(!absent && r.GetExpireAtMs() != 0)
-	case shapeMemory:
-		*it.dst = reply.Null()
-		if !absent {
-			*it.dst = reply.Int(r.GetNumber() + commands.KeyOverhead)
-		}
 	case shapeTTL, shapePTTL, shapeExpireAt, shapePExpireAt:
 		expiry := ownership.Check(it.index).ShownExpiry(r.GetExpireAtMs())
 		*it.dst = reply.Int(expiryReply(it.shape, absent, expiry, c.now().UnixMilli()))

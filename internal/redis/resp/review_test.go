@@ -13,7 +13,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -78,7 +77,7 @@ type userRecorder struct {
 	seen []string
 }
 
-func (m *userRecorder) NewLane() Lane { return m }
+func (m *userRecorder) NewLane() Lane { return opsLane(m.Submit) }
 
 func (m *userRecorder) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	m.mu.Lock()
@@ -106,7 +105,6 @@ func startUsers(t *testing.T, password string) *aclServer {
 	w := &aclServer{t: t, config: &fakeUsers{users: access.NewUsers()}, model: &userRecorder{model: newModel(16, 2)},
 		names: &fakeNames{changes: make(chan Change), handled: make(chan struct{})}}
 	t.Cleanup(w.model.close)
-	w.model.level = protocol.Level3
 	w.Server = start(t, w.model, func(o *Options) { o.Users, o.Access, o.Names, o.Password = w.config.users, w.config, w.names, password })
 	w.admin = dial(t, w.Addr().String())
 	return w

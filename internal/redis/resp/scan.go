@@ -81,14 +81,14 @@ func runScan(j *job) {
 	}
 	table := j.c.server.cursors
 	scan := cursors.Scan{
-		Shards: all.end, Level: j.c.server.level(), Database: j.c.session.database, Prefix: glob.Prefix(o.pattern),
+		Shards: all.end, Database: j.c.session.database, Prefix: glob.Prefix(o.pattern),
 		IsAtFinderPort: j.c.finder != nil,
 	}
 	from, isLost := table.Find(scan, cursor)
 	covered, hasShare := from.Share.(share)
 	switch {
 	case cursor == 0:
-		if covered, ok = j.shareOf(j.coverage(o.pattern)); !ok {
+		if covered, ok = j.shareOf(j.coverage()); !ok {
 			return
 		}
 		from.Shard = covered.first
@@ -213,7 +213,7 @@ func (j *job) filterByType(keys [][]byte, kind string) (matching [][]byte, ok bo
 
 // runRandomKey starts at a random shard, and returns one of the first keys that it finds.
 func runRandomKey(j *job) {
-	covered, ok := j.shareOf(j.coverage(nil))
+	covered, ok := j.shareOf(j.coverage())
 	if !ok {
 		return
 	}

@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // TestScanRepeats asks for each page twice, like a client that has lost a reply. Both replies must have the same keys.
@@ -63,7 +62,6 @@ func pageKeys(reply string) string {
 func TestAScanEndsIfEachCursorIsLost(t *testing.T) {
 	const shards, untagged, keys = 8, 400, 1000 + shardscan.FinishKeysMin
 	m := newModel(shards, 4)
-	m.level = protocol.Level8
 	t.Cleanup(m.close)
 	connect := func() *rawClient { return dial(t, start(t, m, func(*Options) {}).Addr().String()) }
 	c := connect()

@@ -9,7 +9,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 )
 
@@ -133,7 +132,7 @@ func runEval(j *job) {
 	if isRead {
 		wakeup = ""
 	}
-	if j.exec == nil || j.c.server.level() < protocol.Level3 {
+	if j.exec == nil {
 		j.sendToLeader(args, keyPositions, isRead, wakeup)
 		return
 	}

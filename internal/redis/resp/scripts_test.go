@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 )
 
@@ -46,7 +45,6 @@ func TestSourcesInARequest(t *testing.T) {
 func TestOneSourceForATransaction(t *testing.T) {
 	const calls = 50
 	s, m := startModel(t, 8, nil)
-	m.level = protocol.Level3
 	var bytes atomic.Int64
 	m.fail = func(req *flotillav1.Request) (*flotillav1.Response, error) {
 		for _, op := range req.Ops {
@@ -84,20 +82,17 @@ func TestWhichCallsOfAScriptAreTrials(t *testing.T) {
 	)
 	for _, c := range []struct {
 		name       string
-		level      uint32
 		pipeline   [][]string
 		wantTrials int64
 	}{
-		{"a reader", protocol.Level8, [][]string{{"EVAL", reader, "1", "k"}}, calls},
-		{"beside nodes of 0.7.0", protocol.Level7, [][]string{{"EVAL", reader, "1", "k"}}, 0},
-		{"under ONCE", protocol.Level8, [][]string{{"ONCE", "id", "60", "EVAL", reader, "1", "k"}}, 0},
-		{"in MULTI", protocol.Level8, [][]string{{"MULTI"}, {"EVAL", reader, "1", "k"}, {"EXEC"}}, 0},
-		{"a writer", protocol.Level8, [][]string{{"EVAL", writer, "1", "k"}}, 12},
-		{"a writer without a branch", protocol.Level8, [][]string{{"EVAL", "local n = tonumber(redis.call('INCR', KEYS[1])) return n", "1", "k"}}, 0},
+		{"a reader", [][]string{{"EVAL", reader, "1", "k"}}, calls},
+		{"under ONCE", [][]string{{"ONCE", "id", "60", "EVAL", reader, "1", "k"}}, 0},
+		{"in MULTI", [][]string{{"MULTI"}, {"EVAL", reader, "1", "k"}, {"EXEC"}}, 0},
+		{"a writer", [][]string{{"EVAL", writer, "1", "k"}}, 12},
+		{"a writer without a branch", [][]string{{"EVAL", "local n = tonumber(redis.call('INCR', KEYS[1])) return n", "1", "k"}}, 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s, m := startModel(t, 1, nil)
-			m.level = c.level
 			var trials atomic.Int64
 			m.fail = func(req *flotillav1.Request) (*flotillav1.Response, error) {
 				if run := req.Ops[0].GetRun(); run.GetReads() || run.GetIsTrial() {

@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 // TestOnlyNodesSpeakOnSentinelsChannels checks that subscribers at the finder port get no messages that clients publish
@@ -16,7 +15,6 @@ func TestOnlyNodesSpeakOnSentinelsChannels(t *testing.T) {
 	nodes := &threeNodes{model: newModel(16, 4)}
 	config := &fakeUsers{users: access.NewUsers()}
 	t.Cleanup(nodes.close)
-	nodes.level = protocol.Level3
 	redisAddr, finderAddr := serveFinder(t, nodes, func(o *Options) { o.Users = config.users })
 	login := func(addr, name, rules string) *rawClient {
 		if err := config.change(name, strings.Fields("on >secret "+rules)...); err != nil {

@@ -92,7 +92,7 @@ type Options struct {
 	// Scripts caches the scripts of clients. Default: the server creates its own cache.
 	Scripts *script.Cache
 	// Cursors holds the cursors of SCAN, which scripts use too. Default: the server has its own.
-	Cursors cursors.Handle
+	Cursors *cursors.Table
 	// Clears records FLUSHDB and FLUSHALL. Default: they are not recorded.
 	Clears clearlog.Handle
 	// Version is the version of Flotilla that INFO shows.
@@ -181,7 +181,7 @@ func New(o Options) (*Server, error) {
 	s.pubsub.HandleListeners(s.feed.addListener)
 	s.shareScripts()
 	o.Admission.FollowShare(cacheShare, s.trackers.Resize)
-	if s.cursors = cursors.TableOf(o.Cursors); s.cursors == nil {
+	if s.cursors = o.Cursors; s.cursors == nil {
 		s.cursors = cursors.New(o.Admission)
 		s.cursors.Connect(s.pubsub)
 	}

@@ -85,7 +85,7 @@ func serverCommands() []*command {
 				"HISTOGRAM [<command> ...]", "    Return an empty reply: see INFO commandstats.")),
 		),
 		newCommand("memory", "Describe the use of memory", 0, nil,
-			newCommand("memory|usage", "Size of a key and its value", 0, runMemoryUsage),
+			newCommand("memory|usage", "Size of a key and its value", 0, runAtLeader),
 			newCommand("memory|stats", "Memory of this node", 0, runMemoryStats),
 			newCommand("memory|doctor", "Advice", 0, always(reply.Verbatim("Memory is fine. The dataset is on disk.\n"))),
 			newCommand("memory|malloc-stats", "Advice", 0, always(reply.Verbatim("The memory of Go is described by INFO memory.\n"))),
@@ -127,28 +127,6 @@ func runLatencyGraph(j *job) {
 }
 
 func runLastSave(j *job) { j.reply(reply.Int(j.c.server.now().Unix())) }
-
-// runMemoryUsage replies with the stored size of a key and its value. The option SAMPLES is validated, but does not
-// change the result.
-func runMemoryUsage(j *job) {
-	if j.c.server.allowsCrossShard() {
-		runAtLeader(j)
-		return
-	}
-	for i := 3; i < len(j.args); i += 2 {
-		if !syntax.IsWord(j.arg(i), "samples") || i+1 == len(j.args) {
-			j.fail(errSyntax)
-			return
-		}
-		if n, ok := j.integer(j.arg(i + 1)); !ok || n < 0 {
-			if ok {
-				j.fail(errSyntax)
-			}
-			return
-		}
-	}
-	j.read(j.key(2), shapeMemory)
-}
 
 // runMemoryStats describes the process, as INFO memory does. The keys are on disk, so they take no memory.
 func runMemoryStats(j *job) {

@@ -211,9 +211,6 @@ func runSelect(j *job) {
 		j.fail(fault)
 	case db != 0 && j.shards() == 0:
 		j.fail(errNoShards)
-	case db != 0 && !j.c.server.allowsCrossShard():
-		// Nodes below feature level 2 do not understand the key prefixes of other databases.
-		j.fail(unsupported + "there is only database 0 until the upgrade of the cluster is finished: run flotilla upgrade finish")
 	default:
 		j.c.session.database = db
 		j.reply(reply.OK())

@@ -8,15 +8,13 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// startSpreading starts a server on a model that accepts spread requests, which carry independent commands for
-// several shards of one group. The model refuses such a request if the function refuse returns true.
+// startSpreading starts a server on a model that checks frames, which carry independent commands for
+// several shards of one group. The model refuses a frame if the function refuse returns true.
 func startSpreading(t *testing.T, shards int, refuse func() bool) (*Server, *model) {
 	s, m := startModel(t, shards, nil)
-	m.level = protocol.Level3
 	m.fail = func(q *flotillav1.Request) (*flotillav1.Response, error) {
 		if !q.Spread {
 			return nil, nil

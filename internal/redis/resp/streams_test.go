@@ -5,7 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
@@ -31,8 +30,7 @@ func runConsumers(t *testing.T, addr string, resp3 bool) (got []string) {
 
 func TestConsumersWaitAsAtRedis(t *testing.T) {
 	redis := startRedis(t)
-	s, m := startModel(t, 16, nil)
-	m.level = protocol.Level2
+	s, _ := startModel(t, 16, nil)
 	for _, resp3 := range []bool{false, true} {
 		want := runConsumers(t, redis, resp3)
 		if got := runConsumers(t, s.Addr().String(), resp3); fmt.Sprintf("%q", got) != fmt.Sprintf("%q", want) {

@@ -104,7 +104,7 @@ func (j *job) putsPart() (pipeline.Part, bool) {
 	}
 	shards, ok := j.shardsOf(keys)
 	size := argsBytes(pairs)
-	if !ok || !j.mayCrossShards(shards) || !j.fitsRequest(len(ops), size) {
+	if !ok || !j.fitsRequest(len(ops), size) {
 		return pipeline.Part{}, false
 	}
 	p := j.partOn(shards)

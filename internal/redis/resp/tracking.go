@@ -72,7 +72,7 @@ func runClientTracking(j *job) {
 		j.fail(errNoShards)
 		return
 	case !c.server.feed.available():
-		j.fail(errUpgradeFirst("client-side caching"))
+		j.fail(unsupported + "this server has no client-side caching")
 		return
 	case c.session.trackerMemory.resize(c.owner, trackerBytes(&o, c.session.tracker)) != "":
 		j.fail(errNoMemory)

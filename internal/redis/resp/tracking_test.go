@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/follow"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
@@ -19,6 +18,8 @@ type fakeNames struct {
 	handled chan struct{}
 	running atomic.Int32
 }
+
+func (n *fakeNames) StoreSetting(context.Context, string, string) error { return nil }
 
 func (n *fakeNames) FollowNames(ctx context.Context, notify func(Change)) error {
 	n.running.Add(1)
@@ -48,7 +49,6 @@ func (n *fakeNames) report(kind ChangeKind, keys ...string) {
 func startNames(t *testing.T) (*Server, *model, *fakeNames) {
 	names := &fakeNames{changes: make(chan Change), handled: make(chan struct{})}
 	s, m := startModel(t, 16, func(o *Options) { o.Names = names })
-	m.level = protocol.Level3
 	return s, m, names
 }
 
@@ -285,15 +285,4 @@ func TestTheFeedEndsWithItsLastUser(t *testing.T) {
 	wait.For(t, "changes are followed", func() bool { return names.running.Load() == 1 })
 	c.do("punsubscribe")
 	wait.For(t, "changes are no longer followed", func() bool { return names.running.Load() == 0 })
-}
-
-func TestCommandsThatNeedTheUpgrade(t *testing.T) {
-	s, _ := startModel(t, 16, func(o *Options) { o.Names = new(fakeNames) })
-	c := dial(t, s.Addr().String())
-	for _, command := range []string{"client tracking on", "once id 60 incr n"} {
-		if got := c.do(strings.Fields(command)...); !strings.Contains(got, "run flotilla upgrade finish") {
-			t.Errorf("%s got %q, want an error that asks to finish the upgrade", command, got)
-		}
-	}
-	c.expect(array("notify-keyspace-events", ""), "config", "get", "notify-keyspace-events")
 }

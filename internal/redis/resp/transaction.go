@@ -4,11 +4,11 @@ import (
 	"fmt"
 
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
+	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
 // transaction holds the commands after MULTI.
 type transaction struct {
-	cluster  *cluster
 	pool     *pool
 	owner    *admit.Owner
 	reserved reservation
@@ -33,7 +33,7 @@ type queued struct {
 
 // beginTransaction begins a transaction.
 func (c *conn) beginTransaction() {
-	c.session.tx = &transaction{cluster: &c.server.cluster, pool: c.server.pool, owner: c.owner, database: c.session.database}
+	c.session.tx = &transaction{pool: c.server.pool, owner: c.owner, database: c.session.database}
 }
 
 // endTransaction ends the transaction, if there is one, and forgets the watched keys.
@@ -55,11 +55,10 @@ func (c *conn) unwatch() {
 // long time and would keep whole chunks of input in memory.
 func (t *transaction) queue(cmd *command, args [][]byte, o *once) (fault string) {
 	size := argsBytes(args) + o.bytes()
-	opsMax, bytesMax := t.cluster.requestMax()
 	switch {
-	case len(t.queued) >= opsMax || t.bytes+size > bytesMax:
+	case len(t.queued) >= limits.RequestOpsMax || t.bytes+size > limits.RequestBytesMax:
 		t.fail()
-		return fmt.Sprintf(unsupported+"the transaction is too large: it may have %d commands and %d MiB", opsMax, bytesMax>>20)
+		return fmt.Sprintf(unsupported+"the transaction is too large: it may have %d commands and %d MiB", limits.RequestOpsMax, limits.RequestBytesMax>>20)
 	case t.broken:
 		return ""
 	case t.reserved.fitRequest(t.owner, t.bytes+size+len(t.queued)*queuedBytes) != "":

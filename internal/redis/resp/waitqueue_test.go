@@ -22,7 +22,7 @@ type partlyDownCluster struct {
 func (h *partlyDownCluster) Map() *shardmap.Map {
 	return &shardmap.Map{Shards: make([]shardmap.Assignment, 1)}
 }
-func (h *partlyDownCluster) NewLane() Lane { return h }
+func (h *partlyDownCluster) NewLane() Lane { return opsLane(h.Submit) }
 
 func (h *partlyDownCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	resp := new(flotillav1.Response)

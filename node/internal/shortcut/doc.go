@@ -9,7 +9,7 @@
 //
 // A frame takes the usual way, through the router, in these cases:
 //
-//   - The node has no voting replica of the group, or the feature level is too low for frames.
+//   - The node has no voting replica of the group.
 //   - localread.Replica does not admit it, because the replica has failed or many pipelines are in flight.
 //   - The replica has refused the frame, or has not answered it in time.
 //   - A write of the connection may still take effect in one of the frame's shards; see settledShards.

@@ -40,9 +40,6 @@ func (l *Lane) SetSerial() {
 	l.routed.SetSerial()
 }
 
-// TakesFrames tells the Redis port that the lane accepts requests with Request.Frame.
-func (l *Lane) TakesFrames() {}
-
 // Submit is like nodeapi.Lane.Submit.
 func (l *Lane) Submit(request *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	replica, shard, commands := l.replicas.find(request.Frame)

@@ -8,7 +8,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
 	"github.com/flotilla-kv/flotilla/internal/protocol/localread"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
@@ -46,7 +45,7 @@ func (p pending) answer(code flotillav1.Code) { p.done(&flotillav1.Response{Code
 
 func inWorld(t *testing.T, test func(*testing.T, *world)) {
 	bubble.Test(t, func(t *testing.T) {
-		w := &world{t: t, id: 1, shardMap: &shardmap.Map{Level: protocol.Level4}}
+		w := &world{t: t, id: 1, shardMap: new(shardmap.Map)}
 		for i, member := range []shardmap.Member{{Node: 1}, {Node: 1, Learner: true}, {Node: 3}, {Node: 1}} {
 			id := raft.GroupID(2 + i)
 			w.shardMap.Shards = append(w.shardMap.Shards, shardmap.Assignment{Group: id})
@@ -140,7 +139,6 @@ func TestWhatTakesTheUsualWay(t *testing.T) {
 		"an unknown shard":     func(*world) *flotillav1.Request { return readOf(99) },
 		"a stuck node":         func(w *world) *flotillav1.Request { w.id = 0; return readOf(voterShard) },
 		"no map":               func(w *world) *flotillav1.Request { w.shardMap = nil; return readOf(voterShard) },
-		"no frames yet":        func(w *world) *flotillav1.Request { w.shardMap.Level--; return readOf(voterShard) },
 		"a lane with an order": func(w *world) *flotillav1.Request { w.lane.isSerial = false; return readOf(voterShard) },
 	} {
 		t.Run(name, func(t *testing.T) {

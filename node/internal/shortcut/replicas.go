@@ -5,7 +5,6 @@ import (
 	"sync/atomic"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
 	"github.com/flotilla-kv/flotilla/internal/protocol/localread"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -47,7 +46,7 @@ func (r *Replicas) find(commands []byte) (_ *replica, shard uint32, count int) {
 			break
 		}
 		m, self := r.node.Map(), r.node.ID()
-		if m == nil || self == 0 || m.Level < protocol.Level4 {
+		if m == nil || self == 0 {
 			break
 		}
 		if _, count = frame.Check(commands, len(m.Shards)); count == 0 {

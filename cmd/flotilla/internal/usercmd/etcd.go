@@ -192,20 +192,6 @@ func (l *etcdLimits) read(c *cobra.Command) (store.Settings, error) {
 	return s, nil
 }
 
-// withClientFor is like withEtcdClient, but refuses settings for which the cluster's feature level is too low.
-func withClientFor(ctx context.Context, g *cli.Globals, s store.Settings, run func(context.Context, *client.Client) error) error {
-	return withEtcdClient(ctx, g, func(ctx context.Context, c *client.Client) error {
-		m, err := c.WaitMap(ctx)
-		if err != nil {
-			return err
-		}
-		if err := s.CheckLevel(m.Level); err != nil {
-			return withoutCode(err)
-		}
-		return run(ctx, c)
-	})
-}
-
 func newEtcdCreateCommand(g *cli.Globals) *cobra.Command {
 	var limits etcdLimits
 	command := &cobra.Command{
@@ -236,7 +222,7 @@ etcds. For read-only access, run:
 		if err != nil {
 			return err
 		}
-		return withClientFor(cmd.Context(), g, settings, func(ctx context.Context, c *client.Client) error {
+		return withEtcdClient(cmd.Context(), g, func(ctx context.Context, c *client.Client) error {
 			created, err := eachEtcd(c, names, func(e virtual.Etcd) (*store.Info, error) {
 				info, err := virtual.Call(ctx, e, store.Create, &store.Creation{Settings: settings})
 				if status.Code(err) == codes.AlreadyExists {
@@ -418,7 +404,7 @@ full already. Older revisions are then gone for good.`,
 		if err != nil {
 			return err
 		}
-		return withClientFor(cmd.Context(), g, settings, func(ctx context.Context, c *client.Client) error {
+		return withEtcdClient(cmd.Context(), g, func(ctx context.Context, c *client.Client) error {
 			changed, err := eachEtcd(c, names, func(e virtual.Etcd) (*store.Info, error) {
 				return virtual.Call(ctx, e, store.Configure, &settings)
 			})

@@ -58,7 +58,7 @@ the etcd is removed again.`,
 				path, phrase.Count(file.UnappliedWrites, "write"))
 		}
 		file.Revision += int64(bump)
-		return withClientFor(cmd.Context(), g, settings, func(ctx context.Context, c *client.Client) error {
+		return withEtcdClient(cmd.Context(), g, func(ctx context.Context, c *client.Client) error {
 			info, err := file.Load(ctx, virtual.Etcd{Cluster: c, Name: name}, settings)
 			if errors.Is(err, rpctypes.ErrGRPCNoSpace) {
 				err = fmt.Errorf("%w: raise --max-bytes, or see flotilla status if a disk is full", err)

@@ -15,7 +15,7 @@ func TestLaterCommandsLeaveACombinedRequestIntact(t *testing.T) {
 		"refused": {Code: flotillav1.Code_INVALID},
 		"dropped": {Code: flotillav1.Code_BUSY, DroppedBytes: 1},
 	} {
-		p := newTestPipeline(time.Second, true /* frames */)
+		p := newTestPipeline(time.Second)
 		p.Add(&Part{FrameGroup: 1, Op: newGet([]byte("first"))}, Arrival{})
 		p.Add(&Part{Op: newGet([]byte("large"))}, Arrival{})
 		combined := flush(p)[0]

@@ -40,7 +40,7 @@ func TestOrder(t *testing.T) {
 		}
 	}
 	for _, event := range []string{
-		"frame", "spread request", "refusal", "invalid request", "unmet condition", "timeout",
+		"frame", "refusal", "invalid request", "unmet condition", "timeout",
 		"no time left", "dropped frame", "dropped response", "split response", "retry with memory", "no memory",
 		"combined request", "combined frame", "combined across shards", "refusal in a combined frame", "translated part", "message",
 		"trial that only reads", "trial that ends early", "trial that ends early in a combined request", "trial in a write",
@@ -48,6 +48,10 @@ func TestOrder(t *testing.T) {
 		if seedsRun == seeds && events[event] < seeds/20 {
 			t.Errorf("%q occurred only %d times in %d seeds", event, events[event], seeds)
 		}
+	}
+	// Only a frame for several shards whose response was dropped becomes a spread request.
+	if seedsRun == seeds && events["spread request"] == 0 {
+		t.Error("no spread request has occurred")
 	}
 }
 
@@ -123,7 +127,7 @@ func newModel(t *testing.T, seed uint64, events map[string]int) *model {
 	return &model{
 		t: t, random: rand.New(rand.NewPCG(seed, 0)), events: events, hasFaults: seed%3 > 0, now: time.Unix(1e9, 0),
 		keyCount: []int{3, 3, 5, modelKeys, modelKeys}[seed%5],
-		p:        newTestPipeline(modelTimeout, seed%4 > 0 /* frames */),
+		p:        newTestPipeline(modelTimeout),
 		writes:   make(map[string][]int), downSince: make(map[shardmap.ShardID]time.Time),
 	}
 }

@@ -53,7 +53,7 @@ func succeedLast(t *testing.T, p *Pipeline, r *Request) {
 }
 
 func TestAnOfferWhoseRunsAreInvalid(t *testing.T) {
-	p := newTestPipeline(time.Minute, true /* frames */)
+	p := newTestPipeline(time.Minute)
 	addCrossing(p, true /* isWrite */)
 	r := refuse(t, p, offerBatch(t, p, flush(p)[0]), time.Second/2, &flotillav1.Response{Code: flotillav1.Code_INVALID})
 	if r.IsRun || r.Message.TakesBatchOffer {
@@ -63,14 +63,14 @@ func TestAnOfferWhoseRunsAreInvalid(t *testing.T) {
 }
 
 func TestAnOfferAfterADroppedResponse(t *testing.T) {
-	p := newTestPipeline(time.Minute, true /* frames */)
+	p := newTestPipeline(time.Minute)
 	addCrossing(p, true /* isWrite */)
 	p.HandleAnswer(time.Time{}, flush(p)[0], &Answer{Code: flotillav1.Code_BUSY, Inconclusive: true, DroppedBytes: 1}, new(Output))
 	succeedLast(t, p, offerBatch(t, p, p.Dropped.Pop()))
 }
 
 func TestAnOfferForARequestThatBeginsWithARead(t *testing.T) {
-	p := newTestPipeline(time.Minute, true /* frames */)
+	p := newTestPipeline(time.Minute)
 	for _, isWrite := range []bool{false, true, false} {
 		addCrossing(p, isWrite)
 	}
@@ -78,7 +78,7 @@ func TestAnOfferForARequestThatBeginsWithARead(t *testing.T) {
 }
 
 func TestAnOfferLeavesLaterCommandsTheirTime(t *testing.T) {
-	p := newTestPipeline(time.Minute, true /* frames */)
+	p := newTestPipeline(time.Minute)
 	addCrossing(p, true /* isWrite */)
 	first := flush(p)[0]
 	addCrossing(p, true /* isWrite */)

@@ -16,9 +16,6 @@ const OpsMax = 16 << 10
 type Options struct {
 	// Timeout is the time that a request gets while the cluster is healthy.
 	Timeout time.Duration
-	// Frames is true if requests may be frames. Otherwise small parts on several shards share a request with
-	// Message.Spread set.
-	Frames bool
 	// NewRequest allocates a request that is zero except for Owner. It lets the caller keep its own state of the
 	// request in the same allocation.
 	NewRequest func() *Request
@@ -188,7 +185,6 @@ func (p *Pipeline) merge(part *Part, number uint64, arrival Arrival) {
 		if isShardIdle {
 			r.Shards = append(r.Shards, part.Shard)
 			r.spread = true
-			r.Message.Spread = !r.framed
 			p.tails[part.Shard] = tail{}.extend(r)
 		}
 		return
@@ -196,7 +192,7 @@ func (p *Pipeline) merge(part *Part, number uint64, arrival Arrival) {
 	r = p.reuseRequest(part.travelsAsWrite(), part.IsRun)
 	r.isWakeup = part.Wakeup != ""
 	r.group = part.FrameGroup
-	r.framed = part.FrameGroup != 0 && p.options.Frames
+	r.framed = part.FrameGroup != 0
 	r.Shards = append(r.Shards, part.Shard)
 	r.add(part, number)
 	p.enqueue(r, arrival)

@@ -11,9 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-func newTestPipeline(timeout time.Duration, frames bool) *Pipeline {
+func newTestPipeline(timeout time.Duration) *Pipeline {
 	return New(Options{
-		Timeout: timeout, Frames: frames, AsRun: asRun, ReserveLogged: func(int) bool { return true },
+		Timeout: timeout, AsRun: asRun, ReserveLogged: func(int) bool { return true },
 		NewRequest: func() *Request { return new(Request) },
 	})
 }
@@ -40,7 +40,7 @@ func succeed(p *Pipeline, r *Request) []*Request {
 // read request is higher than that of a frame.
 func TestReadsOfLongKeysFitTheirFrames(t *testing.T) {
 	const reads = 200
-	p := newTestPipeline(time.Second, true /* frames */)
+	p := newTestPipeline(time.Second)
 	key := make([]byte, 10<<10)
 	for shard := range shardmap.ShardID(reads) {
 		p.Add(&Part{Shard: shard, FrameGroup: 1, Op: newGet(key), Bytes: len(key)}, Arrival{})
@@ -58,7 +58,7 @@ func TestReadsOfLongKeysFitTheirFrames(t *testing.T) {
 // TestARequestKeepsItsForm checks that a part that does not fit a frame starts the next request. Later small parts join
 // that request, so alternating sizes do not cost a round trip each.
 func TestARequestKeepsItsForm(t *testing.T) {
-	p := newTestPipeline(time.Second, true /* frames */)
+	p := newTestPipeline(time.Second)
 	for range 3 {
 		p.Add(&Part{FrameGroup: 1, Op: newGet([]byte("small"))}, Arrival{})
 		p.Add(&Part{Op: newGet([]byte("large")), Bytes: MergeRunBytesMax}, Arrival{})
@@ -79,7 +79,7 @@ func appendOneResult(buf []byte) []byte { return wire.AppendAnswer(buf, []*floti
 
 // TestAMalformedFrameResponse checks that a response that is too short fails only the commands that it lacks.
 func TestAMalformedFrameResponse(t *testing.T) {
-	p := newTestPipeline(time.Second, true /* frames */)
+	p := newTestPipeline(time.Second)
 	for range 2 {
 		p.Add(&Part{FrameGroup: 1, Op: newGet([]byte("k"))}, Arrival{})
 	}
@@ -93,7 +93,7 @@ func TestAMalformedFrameResponse(t *testing.T) {
 // TestFramesAllocateNothing checks the hot path: small commands that succeed in a frame.
 func TestFramesAllocateNothing(t *testing.T) {
 	const commands = 16
-	p := newTestPipeline(time.Second, true /* frames */)
+	p := newTestPipeline(time.Second)
 	op := newGet([]byte("k"))
 	answer := Answer{Response: new(flotillav1.Response)}
 	for range commands {
@@ -125,7 +125,7 @@ func TestManyWakeupsTakeFewRounds(t *testing.T) {
 	for name, wakeups := range map[string][]string{
 		"events": {"", "xadd"}, "bulk load": {"", "lpush", "", "", "zadd", ""}, "lists that expire": {"rpush", "its expire"},
 	} {
-		p := newTestPipeline(time.Second, true /* frames */)
+		p := newTestPipeline(time.Second)
 		rounds, added := 0, 0
 		for inFlight := []*Request(nil); added < commands || len(inFlight) > 0; rounds++ {
 			for ; added < commands && p.Ops() < OpsMax; added++ {
@@ -158,7 +158,7 @@ func TestManyWakeupsTakeFewRounds(t *testing.T) {
 func TestDifferentWakeupsDuringAnOutage(t *testing.T) {
 	const fullTimeout = 3 * time.Second
 	receivedAt := time.Now()
-	p := newTestPipeline(fullTimeout, true /* frames */)
+	p := newTestPipeline(fullTimeout)
 	add := func(shard int, arrivedAt time.Time) {
 		key := fmt.Append(nil, "key", shard)
 		wakeup := []string{"lpush", "zadd"}[shard%2]
