@@ -51,7 +51,7 @@ func LockValue(value []byte) LockOption { return func(s *lockSpec) { s.value = v
 // another process has acquired the lock. Only a check at the receiver protects a write: use Held for keys of the
 // cluster, and Token for anything else.
 type Lock struct {
-	tenure
+	lease
 	spec lockSpec
 	// key is the unique key of this lock's place, which is its entry in the queue.
 	key   string
@@ -141,7 +141,7 @@ func (c *Client) pauseAfter(ctx context.Context, failure error, tries int) error
 
 // apply sets the defaults, and then the options.
 func (s *lockSpec) apply(options []LockOption) (ms mistakes) {
-	s.ttl = tenureTTLDefault
+	s.ttl = leaseTTLDefault
 	for _, o := range options {
 		if o == nil {
 			ms = append(ms, nilOption)
@@ -156,7 +156,7 @@ func (s *lockSpec) apply(options []LockOption) (ms mistakes) {
 }
 
 func (s *lockSpec) check() error {
-	if err := checkTenureTTL(s.ttl); err != nil {
+	if err := checkLeaseTTL(s.ttl); err != nil {
 		return err
 	}
 	if len(s.value) > lockqueue.ValueBytesMax {
@@ -197,7 +197,7 @@ func (l *Lock) Held() Compare { return Exists(l.key) }
 //
 // The context's methods Err and Done check the clock. So a process that was paused learns at once that it has lost the
 // lock. A context that is derived from this one ends slightly later.
-func (l *Lock) Context() context.Context { return tenureContext{l.ctx, &l.tenure} }
+func (l *Lock) Context() context.Context { return leaseContext{l.ctx, &l.lease} }
 
 // Err returns nil while the lock is held, which it checks against the clock. Afterwards the error matches ErrNotHeld
 // and gives the reason. A lock that has ended is never held again.

@@ -74,9 +74,9 @@ func (c *Client) acquire(ctx context.Context, spec lockSpec) (*Lock, error) {
 	}
 	spec.value = bytes.Clone(spec.value)
 	l := &Lock{
-		tenure: tenure{client: c, ttl: spec.ttl, errLapsed: errLockLapsed, errClosed: errLockClosed, renewedAt: c.options.Clock()},
-		spec:   spec,
-		key:    lockqueue.NewKey(prefix, rand.Text()),
+		lease: lease{client: c, ttl: spec.ttl, errLapsed: errLockLapsed, errClosed: errLockClosed, renewedAt: c.options.Clock()},
+		spec:  spec,
+		key:   lockqueue.NewKey(prefix, rand.Text()),
 	}
 	putResult, err := c.Put(ctx, l.key, lockqueue.Place{Value: spec.value}.Encode(), TTL(spec.ttl))
 	if unknown, ok := errors.AsType[*UnknownOutcomeError](err); ok {

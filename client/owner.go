@@ -36,7 +36,7 @@ func OwnerTTL(ttl time.Duration) OwnerOption {
 
 // apply sets the defaults, and then the options.
 func (s *ownerSpec) apply(options []OwnerOption) (ms mistakes) {
-	s.ttl = tenureTTLDefault
+	s.ttl = leaseTTLDefault
 	for _, o := range options {
 		if o == nil {
 			ms = append(ms, nilOption)
@@ -60,7 +60,7 @@ func (s *ownerSpec) apply(options []OwnerOption) (ms mistakes) {
 // KeepTTL, also keeps the owner. Any other write takes the key from its owner, as do Delete, Expire, Persist and Clear.
 // That does not end the owner, which is not told. Watch a key to learn of it.
 type Owner struct {
-	tenure
+	lease
 	id ownership.ID
 }
 
@@ -93,7 +93,7 @@ func (c *Client) NewOwner(ctx context.Context, options ...OwnerOption) (*Owner, 
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 	for {
-		o := &Owner{tenure: tenure{client: c, ttl: spec.ttl, errLapsed: errOwnerLapsed, errClosed: errOwnerClientClosed}}
+		o := &Owner{lease: lease{client: c, ttl: spec.ttl, errLapsed: errOwnerLapsed, errClosed: errOwnerClientClosed}}
 		err := o.open(ctx)
 		if errors.Is(err, errOwnerNumberTaken) {
 			continue
@@ -113,7 +113,7 @@ func (c *Client) NewOwner(ctx context.Context, options ...OwnerOption) (*Owner, 
 }
 
 func (o *Owner) open(ctx context.Context) error {
-	if err := checkTenureTTL(o.ttl); err != nil {
+	if err := checkLeaseTTL(o.ttl); err != nil {
 		return err
 	}
 	if _, err := o.client.WaitMap(ctx); err != nil {
@@ -219,7 +219,7 @@ func (o *Owner) Held() Compare { return Exists(string(o.id.Lease())) }
 //
 // The context's methods Err and Done check the clock. So a process that was paused learns at once that it has lost its
 // keys. A context that is derived from this one ends slightly later. Only Held protects a write.
-func (o *Owner) Context() context.Context { return tenureContext{o.ctx, &o.tenure} }
+func (o *Owner) Context() context.Context { return leaseContext{o.ctx, &o.lease} }
 
 // Err returns nil while the owner lasts, which it checks against the clock. Afterwards the error matches ErrNotHeld and
 // gives the reason. An owner that has ended stays so: make a new one, and write the keys again.

@@ -156,7 +156,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 		Cursors:          s.cursors,
 		Changes:          backend,
 		Names:            backend,
-		Closure:          n.closedState,
+		ClosedState:      n.closedState,
 		Clears:           clearlog.HandleOf(s.clears),
 		Version:          release(),
 		Logger:           n.logger,

@@ -130,7 +130,7 @@ func TestATransactionAsksLeadersWhetherTheyAnswer(t *testing.T) {
 	}
 }
 
-func TestAReplicaThatHasFailedGetsOneTrial(t *testing.T) {
+func TestAReplicaThatHasFailedGetsOneProbe(t *testing.T) {
 	b := zoneBench(t, "abc")
 	b.submit(get(0))
 	earlyRead := b.takeRequest(3)
@@ -148,9 +148,9 @@ func TestAReplicaThatHasFailedGetsOneTrial(t *testing.T) {
 		b.now = b.now.Add(1)
 	}
 	b.submit(get(0))
-	trial := b.takeRequest(3)
+	probe := b.takeRequest(3)
 	b.expectReadAt(0, 1)
-	b.answer(trial, flotillav1.Code_OK)
+	b.answer(probe, flotillav1.Code_OK)
 	b.expectSuccess()
 	b.expectReadAt(0, 3)
 }

@@ -133,7 +133,7 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-context-ends-late",
 			breaks:  "Context ends a fifth of the TTL before the lock expires",
-			changes: in("client/tenure.go", "t.ttl - t.ttl/5 - age", "t.ttl - age"),
+			changes: in("client/lease.go", "t.ttl - t.ttl/5 - age", "t.ttl - age"),
 			killers: by("./tests/virtual", "TestPromises"),
 		},
 		{
@@ -151,7 +151,7 @@ func libraryMutants() []*mutant {
 		{
 			name:    "lock-outlives-its-key",
 			breaks:  "the context of a lock ends before another caller can acquire the lock",
-			changes: in("client/tenure.go", "t.ttl - t.ttl/5 - age", "2*t.ttl - age"),
+			changes: in("client/lease.go", "t.ttl - t.ttl/5 - age", "2*t.ttl - age"),
 			killers: by("./tests/virtual", "TestLocksUpdatesAndMirrors"),
 		},
 		{
@@ -163,7 +163,7 @@ func libraryMutants() []*mutant {
 		{
 			name:    "lock-context-trusts-its-timer",
 			breaks:  "a holder that was paused learns at once that it has lost the lock",
-			changes: in("client/tenure.go", "\tc.tenure.checkExpiry()\n\treturn c.Context.Err()", "\treturn c.Context.Err()"),
+			changes: in("client/lease.go", "\tc.lease.checkExpiry()\n\treturn c.Context.Err()", "\treturn c.Context.Err()"),
 			killers: by("./tests/virtual", "TestAPausedHolder"),
 		},
 		{

@@ -212,7 +212,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "frozen-cluster-keeps-waiters",
 			breaks:  "a freeze disconnects subscribers and blocked clients",
-			changes: in("internal/redis/resp/closure.go", "s.dismissWaitersIfClosed()", ""),
+			changes: in("internal/redis/resp/closed.go", "s.dismissWaitersIfClosed()", ""),
 			killers: by(virtual, "TestAFrozenClusterLetsNobodyWait"),
 		},
 	}

@@ -67,7 +67,7 @@ func (v *clusterService) MemberList(ctx context.Context, _ *pb.MemberListRequest
 	header := store.Header(0 /* id */, 0 /* revision */)
 	member := &pb.Member{Name: cmp.Or(c.etcd, store.Default)}
 	liveAddrs := v.s.options.Nodes()
-	formerAddrs := v.s.roster.formerAddrs(liveAddrs, v.s.options.Client.Map())
+	formerAddrs := v.s.knownAddrs.formerAddrs(liveAddrs, v.s.options.Client.Map())
 	addrs := dialedAddrs(ctx, c.endpoints, slices.Concat(liveAddrs, formerAddrs))
 	switch {
 	case err == nil:

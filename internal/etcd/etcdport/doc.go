@@ -24,7 +24,7 @@
 //	gateway.go   JSON
 //	body.go      memory accounting for JSON requests
 //	hosts.go     the virtual etcd that an address selects, and the addresses advertised to clients
-//	roster.go    the addresses of current and former nodes
+//	knownaddrs.go  the addresses of current and former nodes
 //	caller.go    authentication and authorization
 //	default.go   the virtual etcd for a call that names none
 //	tenant.go    the admission of a call to its virtual etcd; virtual.Scheduler limits all etcds together

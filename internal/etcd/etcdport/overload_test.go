@@ -48,7 +48,7 @@ type fakeCluster struct {
 	calls  sync.WaitGroup
 	// intercept, if set, gets the first chance to handle each operation.
 	intercept func(op string, request []byte) (r reply.Reply, answered bool)
-	// ignoresReplyBytes makes the leader ignore the size limit for a response, as release 0.4.0 does.
+	// ignoresReplyBytes makes the leader ignore the size limit for a response.
 	ignoresReplyBytes bool
 
 	heap fakeHeap
@@ -81,7 +81,7 @@ func withPortOf(t *testing.T, memory int, test func(*fakeCluster)) {
 		}
 		c.server = Serve(Options{
 			Listener: listener, Gate: c.gate, Client: c, Users: c.users, TempDir: t.TempDir(), Logger: slog.New(slog.DiscardHandler),
-			RosterFile: filepath.Join(t.TempDir(), "roster"), Nodes: c.liveNodes, Observe: func(string, time.Duration, error) {},
+			KnownAddrsFile: filepath.Join(t.TempDir(), "knownAddrs"), Nodes: c.liveNodes, Observe: func(string, time.Duration, error) {},
 			Refusal: func() string { return "" },
 		})
 		// t.Context has canceled all calls by the time this runs.

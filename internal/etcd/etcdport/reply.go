@@ -25,11 +25,11 @@ const (
 	// tinyBytes is the size up to which a response never waits for memory, even if the client has unread replies.
 	tinyBytes = 1 << 10
 
-	// A trial read is a read whose size is not known yet. It may return up to trialBytes before it has a reservation,
-	// so that a node with free memory reads each page only once. All trial reads together may use 1/trialShare of the
+	// A speculative read is a read whose size is not known yet. It may return up to speculativeBytes before it has a reservation,
+	// so that a node with free memory reads each page only once. All speculative reads together may use 1/speculativeShare of the
 	// node's memory.
-	trialBytes = 4 << 20
-	trialShare = 32
+	speculativeBytes = 4 << 20
+	speculativeShare = 32
 
 	// A reply is limited to 1/replyShare of the node's memory, or to replyBytesMax if that is more.
 	replyShare    = 8
@@ -59,8 +59,8 @@ type replyMemory struct {
 	isJoining bool
 	keptBytes int
 	// latestBytes is the size of the latest response.
-	latestBytes int
-	isTrialRead bool
+	latestBytes   int
+	isSpeculative bool
 	// expectedSize is the cached size of the range that is being read, or nil.
 	expectedSize *rangeSize
 }
@@ -92,22 +92,22 @@ func (m *replyMemory) Offer() int {
 		m.tryEnsure(m.keptBytes + withSlack(m.latestBytes))
 	}
 	freeBytes := max(m.grantedBytes-m.keptBytes, m.owner.Allowance())
-	if freeBytes >= trialBytes {
+	if freeBytes >= speculativeBytes {
 		return freeBytes
 	}
-	if int(m.server.trialReads.Add(1)) > m.server.options.Gate.Share(trialShare)/trialBytes {
-		m.server.trialReads.Add(-1)
+	if int(m.server.speculativeReads.Add(1)) > m.server.options.Gate.Share(speculativeShare)/speculativeBytes {
+		m.server.speculativeReads.Add(-1)
 		return freeBytes
 	}
-	m.isTrialRead = true
-	return trialBytes
+	m.isSpeculative = true
+	return speculativeBytes
 }
 
 // Accept implements virtual.ResponseMemory. It reports whether there is memory for a response that has arrived.
 func (m *replyMemory) Accept(length int) bool {
-	if m.isTrialRead {
-		m.isTrialRead = false
-		m.server.trialReads.Add(-1)
+	if m.isSpeculative {
+		m.isSpeculative = false
+		m.server.speculativeReads.Add(-1)
 	}
 	m.latestBytes = length
 	m.expectedSize.suggest(m.guess(length))

@@ -83,10 +83,10 @@ func TestALargeReplyWaitsForMemory(t *testing.T) {
 		"write":       {pb.KV_Txn_FullMethodName, putAndRange(virtual.RangeAll(0)), new(pb.TxnResponse)},
 	} {
 		// Only the leader can drop the reply to a write, because a write cannot simply run again. So that case is not
-		// tried with an old leader, which ignores size limits.
-		for _, isOldLeader := range []bool{false, name != "write"} {
+		// tried with a leader that ignores size limits.
+		for _, ignoresLimit := range []bool{false, name != "write"} {
 			withPort(t, func(c *fakeCluster) {
-				c.ignoresReplyBytes = isOldLeader
+				c.ignoresReplyBytes = ignoresLimit
 				c.withLargeValues(2 /* pages */)
 				c.heap.Store(fullHeap)
 				s := c.begin(c.Context(), test.method, test.q)

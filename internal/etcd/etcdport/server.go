@@ -53,8 +53,8 @@ type Options struct {
 	Passwords access.NodePasswords
 	// TempDir holds snapshots while they are sent.
 	TempDir string
-	// RosterFile keeps the addresses that Nodes has returned.
-	RosterFile string
+	// KnownAddrsFile keeps the addresses that Nodes has returned.
+	KnownAddrsFile string
 	// Nodes returns the addresses of the etcd ports of all nodes that are up, this one first. It must not block.
 	Nodes func() []string
 	// Ready reports whether the node serves, and is not about to stop.
@@ -89,7 +89,7 @@ type Server struct {
 	leaseScheduler *virtual.Scheduler
 	feeds          feeds
 	namedEtcds     namedEtcdCache
-	roster         roster
+	knownAddrs     knownAddrs
 	watchers       atomic.Int64
 	// calls counts the unary calls in progress.
 	calls atomic.Int64
@@ -102,10 +102,10 @@ type Server struct {
 
 	// replyLimit is the length of the largest reply.
 	replyLimit atomic.Int64
-	// trialReads counts the trial reads in progress. Such a read has no reservation yet; see trialBytes.
-	trialReads atomic.Int64
-	spares     spares
-	sizes      rangeSizes
+	// speculativeReads counts the speculative reads in progress. Such a read has no reservation yet; see speculativeBytes.
+	speculativeReads atomic.Int64
+	spares           spares
+	sizes            rangeSizes
 }
 
 // Limits of the port.
@@ -139,10 +139,10 @@ const (
 
 // Serve starts a server. Close ends it, and closes the listener.
 func Serve(o Options) *Server {
-	s := &Server{options: o, snapshots: make(chan struct{}, snapshotsMax), roster: roster{seen: make(map[string]time.Time)}}
+	s := &Server{options: o, snapshots: make(chan struct{}, snapshotsMax), knownAddrs: knownAddrs{seen: make(map[string]time.Time)}}
 	o.Gate.FollowShare(replyShare, s.setReplyLimit)
 	s.sizes.seed = maphash.MakeSeed()
-	s.roster.load(o.RosterFile)
+	s.knownAddrs.load(o.KnownAddrsFile)
 	s.namedEtcds.lock = make(chan struct{}, 1)
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.stopping, s.beginStopping = context.WithCancel(context.Background())

@@ -85,7 +85,7 @@ type Walk struct {
 	// Bytes estimates the memory of Names.
 	Bytes int
 
-	window window
+	window shardWindow
 	// width is the number of shards in the next window, or 0 if nothing is known about their keys.
 	width        int
 	requestCount int
@@ -94,8 +94,8 @@ type Walk struct {
 	isFull bool
 }
 
-// window is a range of shards that begins at the walk's place.
-type window struct {
+// shardWindow is a range of shards that begins at the walk's place.
+type shardWindow struct {
 	// pages has an element for each shard, which is nil until the shard is scanned.
 	pages []*flotillav1.Result
 	// unsent and sent are the runs without a request, and those whose responses are due.
@@ -152,7 +152,7 @@ func (w *Walk) openWindow(m *shardmap.Map) {
 		width = min(max(firstKeysMax/w.room(), 1), firstShardsMax)
 	}
 	width = min(width, w.End-w.Shard)
-	w.window = window{pages: make([]*flotillav1.Result, width), unsent: inWalkOrder(Runs(m, SortByGroup(m, w.Shard, w.Shard+width)))}
+	w.window = shardWindow{pages: make([]*flotillav1.Result, width), unsent: inWalkOrder(Runs(m, SortByGroup(m, w.Shard, w.Shard+width)))}
 }
 
 // openMergedWindow returns false if no group has enough shards for a merged page.
@@ -167,7 +167,7 @@ func (w *Walk) openMergedWindow(m *shardmap.Map) bool {
 		run, others, _ = CutGroup(m, others)
 		runs = append(runs, run)
 	}
-	w.window = window{pages: make([]*flotillav1.Result, w.End-w.Shard), unsent: inWalkOrder(runs), merges: true, sharding: m.Sharding()}
+	w.window = shardWindow{pages: make([]*flotillav1.Result, w.End-w.Shard), unsent: inWalkOrder(runs), merges: true, sharding: m.Sharding()}
 	return true
 }
 
@@ -230,7 +230,7 @@ func (w *Walk) Add(responses []*flotillav1.Response) error {
 }
 
 // add files the pages of a response. firstShard is the shard of pages[0].
-func (win *window) add(firstShard int, run []uint32, r *flotillav1.Response) error {
+func (win *shardWindow) add(firstShard int, run []uint32, r *flotillav1.Response) error {
 	pages, scannedShards, err := SplitResponse(run, r)
 	if err != nil {
 		return err
@@ -261,14 +261,14 @@ func (win *window) add(firstShard int, run []uint32, r *flotillav1.Response) err
 	return nil
 }
 
-func (win *window) isComplete() bool {
+func (win *shardWindow) isComplete() bool {
 	return !slices.ContainsFunc(win.pages, func(page *flotillav1.Result) bool { return page == nil || len(page.Next) > 0 })
 }
 
 // closeWindow takes the pages of the window in order, up to the first shard that is incomplete. It drops the rest.
 func (w *Walk) closeWindow(keysMax int) {
 	pages, keyCount := w.window.pages, w.window.keyCount
-	w.window = window{}
+	w.window = shardWindow{}
 	before := w.Place
 	namesBefore := len(w.Names)
 	w.Names = slices.Grow(w.Names, min(keyCount, w.room()))

@@ -86,8 +86,8 @@ func compareCosts(a *worker, m int, b *worker, n int) int {
 	return cmp.Compare(int64(m)*int64(b.report.Weight), int64(n)*int64(a.report.Weight))
 }
 
-// survey sets the workers and the partitions.
-func (p *planner) survey(s State, t Table) {
+// load sets the workers and the partitions from the state.
+func (p *planner) load(s State, t Table) {
 	p.byName, p.partitions = make(map[string]*worker, len(t.Workers)), make([]partition, t.Partitions)
 	for i := range t.Workers {
 		e := &t.Workers[i]

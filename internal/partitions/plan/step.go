@@ -33,7 +33,7 @@ func Step(s State, self Self, now Millis) Result {
 		p.forgive(self.Report.Process)
 	}
 	receivers := table.releaseConfirmed(s.Reports)
-	p.survey(s, table)
+	p.load(s, table)
 
 	p.noteOutcomes()
 	p.noteNewPins()

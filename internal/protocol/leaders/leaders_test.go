@@ -71,7 +71,7 @@ func TestAnOwnerLastsUntilTheMapHasIt(t *testing.T) {
 	table.Apply(2, serves(1<<63, 2, 4))
 	table.withdraw(1)
 	table.Prune(&shardmap.Map{Shards: []shardmap.Assignment{{Group: 2, Generation: 4}}})
-	if got, want := table.State().Owners, []Owner{{0, shardmap.Assignment{Group: 3, Generation: 5}}}; !slices.Equal(got, want) {
+	if got, want := table.State().Owners, []ShardOwner{{0, shardmap.Assignment{Group: 3, Generation: 5}}}; !slices.Equal(got, want) {
 		t.Fatalf("the owners are %v, want %v", got, want)
 	}
 	table.Prune(&shardmap.Map{Shards: []shardmap.Assignment{{Group: 3, Generation: 5}}})

@@ -19,8 +19,8 @@ type Leader struct {
 
 func (l Leader) isDenial() bool { return l.Node == 0 && l.Term != 0 }
 
-// Owner says that a group serves a shard.
-type Owner struct {
+// ShardOwner says that a group serves a shard.
+type ShardOwner struct {
 	Shard shardmap.ShardID
 	shardmap.Assignment
 }
@@ -30,7 +30,7 @@ type State struct {
 	// Leaders is sorted by group. It leaves out the groups that have neither a known leader nor a denial.
 	Leaders []Leader
 	// Owners is sorted by shard.
-	Owners []Owner
+	Owners []ShardOwner
 }
 
 // Leader returns the leader of a group. Its Node is 0 if none is announced.
@@ -75,7 +75,7 @@ func changedLeaders(old, current []Leader) (changes []*flotillav1.GroupLeader) {
 }
 
 // newOwners leaves out the owners that have vanished, because the receiver's shard map will replace them.
-func newOwners(old, current []Owner) (changes []*flotillav1.ShardOwner) {
+func newOwners(old, current []ShardOwner) (changes []*flotillav1.ShardOwner) {
 	for _, o := range current {
 		for len(old) > 0 && old[0].Shard < o.Shard {
 			old = old[1:]

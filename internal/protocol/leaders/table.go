@@ -23,7 +23,7 @@ type Table struct {
 	mu sync.Mutex
 	// claims has at most one element for each source, with the highest term first. It has no empty lists.
 	claims map[raft.GroupID][]claim
-	owners map[shardmap.ShardID]Owner
+	owners map[shardmap.ShardID]ShardOwner
 	// state is nil after a change, until the next call of State.
 	state *State
 }
@@ -47,7 +47,7 @@ func (t *Table) State() State {
 			s.Leaders = append(s.Leaders, t.best(group))
 		}
 		slices.SortFunc(s.Leaders, func(a, b Leader) int { return cmp.Compare(a.Group, b.Group) })
-		s.Owners = slices.SortedFunc(maps.Values(t.owners), func(a, b Owner) int { return cmp.Compare(a.Shard, b.Shard) })
+		s.Owners = slices.SortedFunc(maps.Values(t.owners), func(a, b ShardOwner) int { return cmp.Compare(a.Shard, b.Shard) })
 		t.state = s
 	}
 	return *t.state
@@ -59,7 +59,7 @@ func (t *Table) Apply(source raft.NodeID, update *flotillav1.LeadersUpdate) {
 	defer t.mu.Unlock()
 	if t.claims == nil {
 		t.claims = make(map[raft.GroupID][]claim)
-		t.owners = make(map[shardmap.ShardID]Owner)
+		t.owners = make(map[shardmap.ShardID]ShardOwner)
 	}
 	for _, l := range update.GetLeaders() {
 		t.setClaim(claim{source, Leader{raft.GroupID(l.GetGroup()), raft.NodeID(l.GetNode()), raft.Term(l.GetTerm())}})
@@ -67,7 +67,7 @@ func (t *Table) Apply(source raft.NodeID, update *flotillav1.LeadersUpdate) {
 	for _, o := range update.GetOwners() {
 		assignment := shardmap.Assignment{Group: raft.GroupID(o.GetGroup()), Generation: shardmap.Generation(o.GetGeneration())}
 		if shard := shardmap.ShardID(o.GetShard()); assignment.Generation > t.owners[shard].Generation {
-			t.owners[shard] = Owner{shard, assignment}
+			t.owners[shard] = ShardOwner{shard, assignment}
 			t.noteChange()
 		}
 	}

@@ -36,7 +36,7 @@ type Read struct {
 	IsBehindWrite bool  // a write to the group is in flight, which the replica would have to apply first
 	IsLeaderFar   bool  // the reader's zone has a replica, but not the leader
 	Pipelines     int32 // the group's frames in flight with several reads; only the shortcut counts them
-	isTrial       bool
+	isProbe       bool
 }
 
 // StaysOnNode reports whether the replica on the reader's node should answer. Even a single read gains: in a group of
@@ -55,14 +55,14 @@ func (r Read) TimeLimit(left time.Duration) time.Duration {
 }
 
 // Replica limits the harm that a lagging replica can do. After a failure, the replica gets no local reads for a pause,
-// and then one, as a trial. If that fails too, the pause doubles. The zero value is a replica that works.
+// and then one, as a probe. If that fails too, the pause doubles. The zero value is a replica that works.
 type Replica struct {
-	failures    int       // the first failure and the failed trials since
+	failures    int       // the first failure and the failed probes since
 	toMerge     int       // how many more reads are left to the router
 	pausedUntil time.Time // no read is admitted before this time
 }
 
-// Admit reports whether the replica may get a read. Other reads stay away during a trial.
+// Admit reports whether the replica may get a read. Other reads stay away during a probe.
 func (r *Replica) Admit(now time.Time, read *Read) bool {
 	r.toMerge = max(r.toMerge-1, 0)
 	if read.Pipelines > PipelinesMax {
@@ -71,7 +71,7 @@ func (r *Replica) Admit(now time.Time, read *Read) bool {
 	if r.toMerge > 0 || now.Before(r.pausedUntil) {
 		return false
 	}
-	if read.isTrial = r.failures > 0; read.isTrial {
+	if read.isProbe = r.failures > 0; read.isProbe {
 		r.pausedUntil = now.Add(Timeout)
 	}
 	return true
@@ -81,12 +81,12 @@ func (r *Replica) Admit(now time.Time, read *Read) bool {
 func (r *Replica) Record(now time.Time, read Read, code flotillav1.Code, isLeaderOnly bool) {
 	works := code == flotillav1.Code_OK || code == flotillav1.Code_MOVED || code == flotillav1.Code_INVALID || isLeaderOnly
 	switch {
-	case r.failures > 0 && !read.isTrial:
+	case r.failures > 0 && !read.isProbe:
 		// The read was sent before the replica failed.
 	case !works:
 		r.pausedUntil = now.Add(backoff.Backoff{First: PauseMin, Max: PauseMax}.Delay(r.failures))
 		r.failures++
-	case read.isTrial:
+	case read.isProbe:
 		*r = Replica{}
 	}
 }

@@ -167,7 +167,7 @@ func (j *job) wait(w *waiter, timeout time.Duration) reply.Reply {
 	}
 	r := j.c.server.blocked.leave(w)
 	if r.IsNull() && fault != "" {
-		if strings.HasPrefix(fault, notApplied) { // The cluster is closed; see followClosure.
+		if strings.HasPrefix(fault, notApplied) { // The cluster is closed; see followClosedState.
 			j.c.quits = true
 		}
 		return reply.Error(fault)

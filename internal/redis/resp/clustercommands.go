@@ -34,12 +34,12 @@ func clusterCommands() []*command {
 	}
 }
 
-func runMyID(j *job)         { j.reply(j.c.roster().MyID()) }
-func runClusterSlots(j *job) { j.reply(j.c.roster().Slots()) }
-func runClusterNodes(j *job) { j.reply(j.c.roster().Nodes()) }
-func runClusterInfo(j *job)  { j.reply(j.c.roster().Info()) }
+func runMyID(j *job)         { j.reply(j.c.topology().MyID()) }
+func runClusterSlots(j *job) { j.reply(j.c.topology().Slots()) }
+func runClusterNodes(j *job) { j.reply(j.c.topology().Nodes()) }
+func runClusterInfo(j *job)  { j.reply(j.c.topology().Info()) }
 
 func runClusterShards(j *job) {
 	_, usesTLS := j.c.nc.(handshaker)
-	j.reply(j.c.roster().Shards(usesTLS))
+	j.reply(j.c.topology().Shards(usesTLS))
 }

@@ -68,8 +68,8 @@ type port struct {
 	finder *finder.Finder
 }
 
-// roster returns the current list of nodes and their hash slots. It must be called only at the finder port.
-func (p *port) roster() *finder.Roster { return p.finder.Roster() }
+// topology returns the current list of nodes and their hash slots. It must be called only at the finder port.
+func (p *port) topology() *finder.Topology { return p.finder.Topology() }
 
 // mode returns the server mode that HELLO and INFO report.
 func (p *port) mode() string {

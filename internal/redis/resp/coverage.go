@@ -37,7 +37,7 @@ func (j *job) includesKey(c coverage, key []byte) bool {
 		return true
 	}
 	// SCAN may repeat keys, but must not miss any.
-	return j.is("scan") && j.c.roster().HasGivenAway(hashslot.Slot(key), time.Now())
+	return j.is("scan") && j.c.topology().HasGivenAway(hashslot.Slot(key), time.Now())
 }
 
 // share is what a command on all keys covers.
@@ -45,8 +45,8 @@ type share struct {
 	coverage coverage
 	// The command reads the shards from first to end, exclusive.
 	first, end int
-	// roster is the slot assignment that a scan has used so far. It is nil unless the coverage is ownSlots.
-	roster *finder.Roster
+	// topology is the slot assignment that a scan has used so far. It is nil unless the coverage is ownSlots.
+	topology *finder.Topology
 }
 
 // shareOf returns the share for a rule. If it returns false, the reply is an error.
@@ -56,21 +56,21 @@ func (j *job) shareOf(c coverage) (_ share, ok bool) {
 	case s.end == 0 || j.c.server.backend.Map() == nil:
 		return share{}, j.failed(errNoShards)
 	case c == ownShards:
-		s.first, s.end = j.c.roster().OwnRange(s.end)
+		s.first, s.end = j.c.topology().OwnRange(s.end)
 	case c == ownSlots:
-		s.roster = j.c.roster()
+		s.topology = j.c.topology()
 	}
 	return s, true
 }
 
-// followSlots updates the roster of a scan of this node's slots. It returns false if slots with keys of the prefix have
+// followSlots updates the topology of a scan of this node's slots. It returns false if slots with keys of the prefix have
 // moved, possibly to a node that the client has scanned already, or does not know. SCAN may repeat keys, but must not miss
 // any. So the scan must then start over and cover all keys, which happens at most once.
 func (s *share) followSlots(j *job, prefix []byte) bool {
-	if s.roster == nil || s.roster == j.c.roster() {
+	if s.topology == nil || s.topology == j.c.topology() {
 		return true
 	}
-	newRoster := j.c.roster()
+	newTopology := j.c.topology()
 	from := 0
 	to := hashslot.Count
 	if hasLiteralTag(prefix) { // All keys of the scan are in one slot.
@@ -78,11 +78,11 @@ func (s *share) followSlots(j *job, prefix []byte) bool {
 		to = from + 1
 	}
 	for slot := from; slot < to; slot++ {
-		if !s.roster.HasSameOwner(newRoster, slot) {
+		if !s.topology.HasSameOwner(newTopology, slot) {
 			return false
 		}
 	}
-	s.roster = newRoster
+	s.topology = newTopology
 	return true
 }
 

@@ -17,10 +17,9 @@
 //   - A fault, or error line, is the text of an error reply. "" means no error.
 //   - A receipt is what the prefix ONCE stores of a command to detect a duplicate: its reply and a digest of its arguments.
 //   - A wake-up is a command that can wake or notify other clients, such as LPUSH.
-//   - A reply is announced if it is marked so that later push messages, such as those of channels, cannot overtake it.
 //   - The feed is this node's watch of all keys. It supplies client-side caching and keyspace notifications.
 //   - A review checks a connection against the current users and their rules.
-//   - The finder port is a second port, at which clients of Redis Cluster and Sentinel discover the nodes. Its roster
+//   - The finder port is a second port, at which clients of Redis Cluster and Sentinel discover the nodes. Its topology
 //     lists the nodes and their hash slots.
 //   - A grant is a reservation of memory for commands. "Memory" below explains gate, owner, allowance and reservation.
 //

@@ -77,7 +77,10 @@ type feed struct {
 func newFeed(s *Server) *feed {
 	ctx, stop := context.WithCancel(context.Background())
 	f := &feed{names: s.options.Names, cluster: &s.cluster, trackers: s.trackers, stop: stop}
-	f.notifier = &notifier{hub: s.pubsub, classes: notificationClasses{cluster: &s.cluster, hub: s.pubsub, names: f.names}}
+	f.notifier = &notifier{hub: s.pubsub, classes: notificationClasses{cluster: &s.cluster, hub: s.pubsub}}
+	if f.names != nil {
+		f.notifier.classes.store = f.names.StoreSetting
+	}
 	onFailure := func(err error) {
 		if !errors.Is(err, errNoNames) {
 			s.options.Logger.Warn("resp: cannot follow the changes of keys, trying again", "error", err)

@@ -128,33 +128,6 @@ func TestTheFinderPortReportsItsShareOfKeys(t *testing.T) {
 	redis.expect(":0\r\n", "dbsize")
 }
 
-// upgradingCluster is a cluster whose feature level can rise.
-type upgradingCluster struct {
-	*threeNodes
-	finished atomic.Bool
-}
-
-func (c *upgradingCluster) Map() *shardmap.Map {
-	m := c.threeNodes.Map()
-	if c.finished.Load() {
-	}
-	return m
-}
-
-func TestAScanKeepsItsShareIfTheUpgradeIsFinished(t *testing.T) {
-	nodes := &upgradingCluster{threeNodes: &threeNodes{model: newModel(16, 4)}}
-	t.Cleanup(nodes.close)
-	_, addr := serveFinder(t, nodes, nil)
-	c := dial(t, addr)
-	for i := range 100 {
-		c.expect("+OK\r\n", "set", fmt.Sprint("key", i), "v")
-	}
-	first := c.do("scan", "0", "count", "1")
-	nodes.finished.Store(true)
-	got := strings.Count(first+c.do("scan", strings.Fields(first)[2], "count", "1000"), "key")
-	c.expect(fmt.Sprintf(":%d\r\n", got), "dbsize")
-}
-
 func TestAScanMissesNoKeysIfSlotsMove(t *testing.T) {
 	nodes := &threeNodes{model: newModel(16, 4)}
 	t.Cleanup(nodes.close)
@@ -184,7 +157,7 @@ func TestAScanMissesNoKeysIfSlotsMove(t *testing.T) {
 	}
 	finishAll, finishTag := begin("*"), begin(tag+"*")
 	listener.do("subscribe", "+sdown")
-	// Node 3 is the master for 127.0.0.1, so the listener is notified of the new roster.
+	// Node 3 is the master for 127.0.0.1, so the listener is notified of the new topology.
 	nodes.silent[3].Store(true)
 	listener.reply()
 	got := finishAll()

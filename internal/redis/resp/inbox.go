@@ -28,7 +28,7 @@ type message struct {
 }
 
 // inbox queues the messages for a client. Messages may overtake incomplete replies, but not an announced reply: one
-// that pipe.announce has marked, such as the confirmation of a subscription. The pipe's lock guards the inbox.
+// that pipe.makeBarrier has marked, such as the confirmation of a subscription. The pipe's lock guards the inbox.
 type inbox struct {
 	pool     *pool
 	owner    *admit.Owner
@@ -40,17 +40,17 @@ type inbox struct {
 	// overflowed is true if the client is being disconnected for reading too slowly.
 	overflowed bool
 
-	// announced counts the replies marked by pipe.announce.
-	announced uint64
-	// confirmed counts the announced replies that the writer has taken.
-	confirmed uint64
+	// barriers counts the barriers so far.
+	barriers uint64
+	// barriersTaken counts those that the writer has taken.
+	barriersTaken uint64
 }
 
-// waitingMessage is a queued message. repliesBefore is the number of announced replies that must be written first, so
-// the message waits until inbox.confirmed has reached that number.
+// waitingMessage is a queued message. barriersBefore is the number of announced replies that must be written first, so
+// the message waits until inbox.barriersTaken has reached that number.
 type waitingMessage struct {
 	*message
-	repliesBefore uint64
+	barriersBefore uint64
 }
 
 // add adds a message. It returns false if the client has to be disconnected because it reads too slowly. That happens
@@ -76,7 +76,7 @@ func (in *inbox) add(msg *message) bool {
 	if msg.inboxCount.Add(1) == 1 {
 		in.pool.holdMessage(len(msg.bytes))
 	}
-	in.messages = append(in.messages, waitingMessage{msg, in.announced})
+	in.messages = append(in.messages, waitingMessage{msg, in.barriers})
 	return true
 }
 
@@ -96,7 +96,7 @@ func (in *inbox) tooSlow(bytes, limit int, now time.Time) bool {
 
 // hasDue reports whether the writer may take a message.
 func (in *inbox) hasDue() bool {
-	return in != nil && len(in.messages) > 0 && in.messages[0].repliesBefore <= in.confirmed
+	return in != nil && len(in.messages) > 0 && in.messages[0].barriersBefore <= in.barriersTaken
 }
 
 // popDue removes and returns all messages that the writer may take.

@@ -25,7 +25,7 @@ type infoSection struct {
 	name  string
 	lines func(*Server) []string
 	// finderLines replaces the function lines at the finder port, if it is set.
-	finderLines func(*Server, *finder.Roster) []string
+	finderLines func(*Server, *finder.Topology) []string
 	// isOptional is true if INFO omits the section by default.
 	isOptional bool
 }
@@ -75,7 +75,7 @@ func runInfo(j *job) {
 
 func (section *infoSection) linesFor(c *conn) []string {
 	if c.finder != nil && section.finderLines != nil {
-		return section.finderLines(c.server, c.roster())
+		return section.finderLines(c.server, c.topology())
 	}
 	return append(section.lines(c.server), constantLines(section.name)...)
 }
@@ -227,8 +227,8 @@ func replicationLines(s *Server) []string {
 
 func clusterLines(*Server) []string { return []string{"cluster_enabled:0"} }
 
-// keyspaceLines reports the key counts of the cluster or, if roster is not nil, this node's share of them.
-func keyspaceLines(s *Server, roster *finder.Roster) []string {
+// keyspaceLines reports the key counts of the cluster or, if topology is not nil, this node's share of them.
+func keyspaceLines(s *Server, topology *finder.Topology) []string {
 	info := s.options.Backend.Info()
 	keys := [keyname.DatabaseCount]int64{info.Keys}
 	for db := 1; db < len(keys); db++ {
@@ -238,8 +238,8 @@ func keyspaceLines(s *Server, roster *finder.Roster) []string {
 	var lines []string
 	for db, n := range keys {
 		expiring := min(info.Expiring[db], n)
-		if roster != nil && n > 0 {
-			from, to := roster.OwnRange(int(n))
+		if topology != nil && n > 0 {
+			from, to := topology.OwnRange(int(n))
 			// Round so that the shares of all nodes add up to the total, and no node has more expiring keys than keys.
 			expiringAmong := func(keyCount int) int64 { return int64(math.Round(float64(keyCount) * float64(expiring) / float64(n))) }
 			expiring = expiringAmong(to) - expiringAmong(from)

@@ -46,7 +46,7 @@ func (l *loneReplies) write(r *replies) {
 	}
 	*s = slot{packed: rest, weight: s.weight, pushed: true, isRedirect: s.isRedirect}
 	if isBegun {
-		r.announce(s) // No message may come between the two parts.
+		r.makeBarrier(s) // No message may come between the two parts.
 	}
 }
 

@@ -37,7 +37,7 @@ func (m *mailbox) put(msg *message) {
 // port it includes only its own hash slots, because cluster clients ask all nodes or the slot's owner. At the Redis
 // port it includes all keys.
 func (m *mailbox) reportsKey(key []byte) bool {
-	return m.finder == nil || m.finder.Roster().Owns(hashslot.Slot(key))
+	return m.finder == nil || m.finder.Topology().Owns(hashslot.Slot(key))
 }
 
 // ClientAddr implements finder.Subscriber.
@@ -48,7 +48,7 @@ func (m *mailbox) Sees(db int, key []byte) bool { return m.login.maySee(db, key)
 
 // AwaitsTrackedReply implements tracking.Client. It reports whether a reply that messages must not overtake is still
 // unsent.
-func (m *mailbox) AwaitsTrackedReply() bool { return m.pipe.hasAnnouncedReply() }
+func (m *mailbox) AwaitsTrackedReply() bool { return m.pipe.hasBarrier() }
 
 // Closed implements tracking.Client.
 func (m *mailbox) Closed() bool { return m.closed.Load() }

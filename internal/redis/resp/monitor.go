@@ -39,7 +39,7 @@ func (m *monitors) add(c *conn, s *slot) {
 	if m.conns == nil {
 		m.conns = make(map[*conn]struct{})
 	}
-	c.pipe.announce(s)
+	c.pipe.makeBarrier(s)
 	m.conns[c] = struct{}{}
 	m.count.Add(1)
 }

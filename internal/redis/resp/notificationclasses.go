@@ -23,7 +23,8 @@ import (
 type notificationClasses struct {
 	cluster *cluster
 	hub     *pubsub.Hub
-	names   Names
+	// store changes a setting of the cluster.
+	store func(ctx context.Context, name, value string) error
 	// announced is the newest announcement, or nil.
 	announced atomic.Pointer[announcedClasses]
 }
@@ -66,7 +67,7 @@ func (n *notificationClasses) set(ctx context.Context, classes keyevents.Classes
 		// Many programs repeat the command at each start. They need not depend on the config group.
 		return ""
 	}
-	if err := n.names.StoreSetting(ctx, keyevents.Name, classes.Stored()); err != nil {
+	if err := n.store(ctx, keyevents.Name, classes.Stored()); err != nil {
 		return unknownOutcome(status.Convert(err).Message())
 	}
 	// Announce what the map says, because another client may have changed the setting again.

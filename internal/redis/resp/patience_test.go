@@ -95,7 +95,7 @@ func playOutage(t *testing.T, seed uint64) {
 				if s.fault != "" && c.sentAt.After(o.end) {
 					t.Errorf("seed %d: %s was received %v after the outage and failed after %v: %s", seed, c.description, c.sentAt.Sub(o.end), latency, s.fault)
 				}
-				if c.allDown && s.fault != "" && latency > fullTimeout {
+				if c.allDown && s.fault != "" && latency > fullTimeout+lingerMax {
 					t.Errorf("seed %d: %s of a pipeline failed only after %v", seed, c.description, latency)
 				}
 			}

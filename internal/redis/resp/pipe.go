@@ -447,19 +447,19 @@ func (p *pipe) acceptAgain() {
 	p.clientNotReading = !p.replies.ring.empty()
 }
 
-// announce keeps later messages from overtaking the reply in s. It is used for replies that confirm a subscription or
+// makeBarrier keeps later messages from overtaking the reply in s. It is used for replies that confirm a subscription or
 // contain values that the client caches.
-func (p *pipe) announce(s *slot) {
+func (p *pipe) makeBarrier(s *slot) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.replies.announce(s)
+	p.replies.makeBarrier(s)
 }
 
-// hasAnnouncedReply reports whether a reply was announced that the writer has not taken yet.
-func (p *pipe) hasAnnouncedReply() bool {
+// hasBarrier reports whether there is a barrier that the writer has not taken yet.
+func (p *pipe) hasBarrier() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.replies.inbox != nil && p.replies.inbox.announced > p.replies.inbox.confirmed
+	return p.replies.inbox != nil && p.replies.inbox.barriers > p.replies.inbox.barriersTaken
 }
 
 // deliver puts a message into the inbox. It returns false, for one message only, if the client has to be disconnected

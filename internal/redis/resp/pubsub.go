@@ -83,7 +83,7 @@ func runSubscribe(j *job, space pubsub.Space) {
 		j.fail(fault)
 		return
 	}
-	c.pipe.announce(j.slot)
+	c.pipe.makeBarrier(j.slot)
 	awaitsFeed := false
 	for _, name := range j.args[1:] {
 		c.subs.subscribe(space, string(name))

@@ -25,7 +25,7 @@ func (j *job) redirect() bool {
 		return false
 	}
 	cmd, usedSlots := j.describeForFinder()
-	moved := c.redirects.Decide(c.roster(), cmd, usedSlots, finderConn{c})
+	moved := c.redirects.Decide(c.topology(), cmd, usedSlots, finderConn{c})
 	if moved.Addr == "" {
 		return false
 	}
@@ -56,7 +56,7 @@ func (c *conn) isNchanFollowingSlot(channel []byte) bool {
 		return false
 	}
 	isNchan := bytes.HasPrefix(c.subs.namesIn(pubsub.Channels)[0], []byte(nchanWorkerPrefix))
-	return isNchan && !c.roster().Owns(hashslot.Slot(channel))
+	return isNchan && !c.topology().Owns(hashslot.Slot(channel))
 }
 
 // describeForFinder returns the arguments for finder.Redirects.Decide.

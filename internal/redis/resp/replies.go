@@ -74,11 +74,11 @@ func (r *replies) openInbox() *inbox {
 	return r.inbox
 }
 
-// announce keeps later messages from overtaking the reply in s.
-func (r *replies) announce(s *slot) {
-	if !s.isAnnounced {
-		r.openInbox().announced++
-		s.isAnnounced = true
+// makeBarrier keeps later messages from overtaking the reply in s.
+func (r *replies) makeBarrier(s *slot) {
+	if !s.isBarrier {
+		r.openInbox().barriers++
+		s.isBarrier = true
 	}
 }
 
@@ -185,8 +185,8 @@ func (r *replies) appendReady(slots []*slot) []*slot {
 		}
 		s := r.ring.pop()
 		slots = append(slots, s)
-		if s.isAnnounced {
-			r.inbox.confirmed++
+		if s.isBarrier {
+			r.inbox.barriersTaken++
 		}
 		if s == r.refusalSlot {
 			r.refusalSlot = nil
@@ -248,7 +248,7 @@ func (r *replies) pack() {
 		if s.missingOps > 0 || s.refusedCount > 0 {
 			break
 		}
-		if s.valueBytes > packValueMax || s.isAnnounced {
+		if s.valueBytes > packValueMax || s.isBarrier {
 			emit()
 			*ring.at(writeIndex) = s
 			writeIndex++

@@ -49,8 +49,8 @@ type slot struct {
 
 	// messages, if set, are written instead of a reply.
 	messages []*message
-	// isAnnounced is true if later messages must not overtake this reply; see pipe.announce.
-	isAnnounced bool
+	// isBarrier is true if later messages must not overtake this reply; see pipe.makeBarrier.
+	isBarrier bool
 	// isCached is true if the client may cache the reply until it gets an invalidation.
 	isCached bool
 	// isRedirect is true if the reply is a MOVED error.

@@ -16,7 +16,7 @@ func sentinelCommand() *command {
 		newCommand("sentinel|slaves", "Likewise", 0, withMasterName(func(*job) reply.Reply { return reply.Array() })),
 		newCommand("sentinel|sentinels", "The other nodes", 0, withMasterName((*job).describeSentinels)),
 		newCommand("sentinel|ckquorum", "Count the nodes that serve", 0, withMasterName(func(j *job) reply.Reply {
-			return reply.Status("OK " + strconv.Itoa(j.c.roster().ActiveCount()) + " usable Sentinels. Quorum and failover authorization can be reached")
+			return reply.Status("OK " + strconv.Itoa(j.c.topology().ActiveCount()) + " usable Sentinels. Quorum and failover authorization can be reached")
 		})),
 		newCommand("sentinel|myid", "ID of this node", 0, runMyID),
 		newCommand("sentinel|help", "Describe SENTINEL's subcommands", 0, help(
@@ -31,17 +31,17 @@ func sentinelCommand() *command {
 }
 
 func runSentinelAddr(j *job) {
-	if string(j.arg(2)) != j.c.roster().MasterName() {
+	if string(j.arg(2)) != j.c.topology().MasterName() {
 		j.reply(reply.NullArray())
 		return
 	}
-	j.reply(j.c.roster().MasterAddr(j.c.mailbox.clientAddr))
+	j.reply(j.c.topology().MasterAddr(j.c.mailbox.clientAddr))
 }
 
 // withMasterName returns the handler for a subcommand whose argument is a master name.
 func withMasterName(makeReply func(*job) reply.Reply) func(*job) {
 	return func(j *job) {
-		if string(j.arg(2)) != j.c.roster().MasterName() {
+		if string(j.arg(2)) != j.c.topology().MasterName() {
 			j.fail("ERR No such master with that name")
 			return
 		}
@@ -49,5 +49,5 @@ func withMasterName(makeReply func(*job) reply.Reply) func(*job) {
 	}
 }
 
-func (j *job) describeMaster() reply.Reply    { return j.c.roster().Master(j.c.mailbox.clientAddr) }
-func (j *job) describeSentinels() reply.Reply { return j.c.roster().Sentinels() }
+func (j *job) describeMaster() reply.Reply    { return j.c.topology().Master(j.c.mailbox.clientAddr) }
+func (j *job) describeSentinels() reply.Reply { return j.c.topology().Sentinels() }

@@ -85,8 +85,8 @@ type Options struct {
 	// Names reports the names of changed keys, for client-side caching and keyspace notifications. Default: both are
 	// disabled.
 	Names Names
-	// Closure reports when the cluster is closed to clients. Default: it is always open.
-	Closure Closure
+	// ClosedState reports when the cluster is closed to clients. Default: it is always open.
+	ClosedState ClosedState
 	// PubSub passes messages between clients. Default: only between clients of this server.
 	PubSub *pubsub.Hub
 	// Scripts caches the scripts of clients. Default: the server creates its own cache.
@@ -202,7 +202,7 @@ func (s *Server) Serve() error {
 	defer background.Wait()
 	defer close(ended)
 	background.Go(func() { s.followUsers(ended) })
-	background.Go(func() { s.followClosure(ended) })
+	background.Go(func() { s.followClosedState(ended) })
 	return s.serve(s.options.Listener, port{commands: s.commands})
 }
 
@@ -229,7 +229,7 @@ func (s *Server) ServeFinder(l net.Listener, peers Peers) error {
 	defer l.Close()
 	f := finder.New(peers, s.backend.Map, s.pubsub)
 	f.Update(time.Now())
-	if f.Roster() == nil {
+	if f.Topology() == nil {
 		return errors.New("resp: the shard map does not have this node")
 	}
 	s.finder.Store(f)
@@ -293,7 +293,7 @@ const refusalTime = 100 * time.Millisecond
 // accept starts a connection, or refuses it if there are too many.
 func (s *Server) accept(nc net.Conn, p port) {
 	if p.finder != nil {
-		// Refresh the roster, because clients often connect right after they notice a failure.
+		// Refresh the topology, because clients often connect right after they notice a failure.
 		p.finder.Update(time.Now())
 	}
 	c := s.add(nc, p)

@@ -22,7 +22,7 @@ func (s *Server) finderAdvice(kind string) string {
 	if f == nil {
 		return ""
 	}
-	return "(" + kind + " clients need the finder port, " + f.Roster().OwnAddr() + ")"
+	return "(" + kind + " clients need the finder port, " + f.Topology().OwnAddr() + ")"
 }
 
 // refuseCluster answers CLUSTER at the Redis port. Some client libraries send INFO or SLOTS, and treat the server as a

@@ -33,7 +33,7 @@ func (j *job) track() {
 	// The feed also reports the client's own writes, but only after their replies. So they are invalidated here.
 	recordsWrite := !j.cmd.Reads() && !t.Broadcast && !t.NoLoop && j.cmd.Has("write")
 	if recordsRead || recordsWrite || (isRead && t.Broadcast) {
-		j.c.pipe.announce(j.slot)
+		j.c.pipe.makeBarrier(j.slot)
 	}
 	j.slot.isCached = j.slot.isCached || recordsRead || (isRead && t.Broadcast)
 	for _, i := range keyPositions {
@@ -85,7 +85,7 @@ func runClientTracking(j *job) {
 	if o.Broadcast && len(o.Prefixes)+len(c.session.tracker.Prefixes) == 0 {
 		o.Prefixes = []string{""}
 	}
-	c.pipe.announce(j.slot)
+	c.pipe.makeBarrier(j.slot)
 	c.server.trackers.Set(c.session.tracker, o)
 	j.reply(reply.OK())
 }

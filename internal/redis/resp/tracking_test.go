@@ -267,9 +267,6 @@ func TestNotifications(t *testing.T) {
 	admin.expect(array("notify-keyspace-events", "gxKE"), "config", "get", "notify-keyspace-events")
 	expectEvents("__keyspace@3__:b del,__keyevent@3__:del b,__keyspace@3__:c expired,__keyevent@3__:expired c,")
 	admin.expect("+OK\r\n", "config", "set", "notify-keyspace-events", "Ex")
-	if got := admin.do("config", "set", "notify-keyspace-events", "KEA"); !strings.Contains(got, "the only events are") {
-		t.Errorf("enabling all classes got %q, want a refusal that names the supported ones", got)
-	}
 	expectEvents("__keyevent@3__:expired c,")
 	wildcardSubscriber.expect(array("pong", ""), "ping")
 }

@@ -79,7 +79,7 @@ func (s *Server) LeaderChanged() { wakeup.Send(s.wake) }
 
 // ShardArrived says that a group has begun to serve a shard. It does not block.
 func (s *Server) ShardArrived(shard shardmap.ShardID, owner shardmap.Assignment) {
-	s.announce(leaders.State{Owners: []leaders.Owner{{Shard: shard, Assignment: owner}}}.Since(leaders.State{}))
+	s.announce(leaders.State{Owners: []leaders.ShardOwner{{Shard: shard, Assignment: owner}}}.Since(leaders.State{}))
 }
 
 func (s *Server) announce(update *flotillav1.LeadersUpdate) {

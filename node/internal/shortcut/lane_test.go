@@ -234,17 +234,17 @@ func TestAReplicaThatHasFailedIsPaused(t *testing.T) {
 		w.shardMap = new(*w.shardMap)
 		w.submit(readOf(otherVoterShard)).takeAtReplica()
 
-		awaitTrial := func(pause time.Duration) pending {
+		awaitProbe := func(pause time.Duration) pending {
 			time.Sleep(pause - time.Nanosecond)
 			w.submit(readOf(voterShard)).takeAtRouter()
 			time.Sleep(time.Nanosecond)
-			trial := w.submit(readOf(voterShard)).takeAtReplica()
+			probe := w.submit(readOf(voterShard)).takeAtReplica()
 			w.submit(readOf(voterShard)).takeAtRouter()
-			return trial
+			return probe
 		}
-		awaitTrial(localread.PauseMin).answer(flotillav1.Code_NOT_LEADER)
+		awaitProbe(localread.PauseMin).answer(flotillav1.Code_NOT_LEADER)
 		w.takeAtRouter()
-		awaitTrial(2 * localread.PauseMin).answer(flotillav1.Code_OK)
+		awaitProbe(2 * localread.PauseMin).answer(flotillav1.Code_OK)
 		w.submit(readOf(voterShard)).takeAtReplica()
 		w.submit(readOf(voterShard)).takeAtReplica()
 	})

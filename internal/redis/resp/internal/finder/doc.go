@@ -16,11 +16,11 @@
 //   - If a redirected command comes back, the node runs it. It cannot tell that from a distant client that repeats the
 //     command before it has seen the MOVED.
 //
-// A [Finder] watches which nodes are up, and publishes the result as an immutable [Roster]. The roster assigns hash
+// A [Finder] watches which nodes are up, and publishes the result as an immutable [Topology]. The topology assigns hash
 // slots and masters, and builds the replies to CLUSTER and SENTINEL. Each connection has its own [Redirects].
 //
 //	finder.go     which nodes take clients, and who is notified if that changes
-//	roster.go     which node a slot or a client is assigned to, and which slots are redirected after a failure
+//	topology.go     which node a slot or a client is assigned to, and which slots are redirected after a failure
 //	leaders.go    the same, if slots lead to leaders
 //	redirects.go  which commands of a connection get MOVED
 //	hints.go      when a command gets MOVED because another node leads its slot

@@ -45,14 +45,14 @@ const (
 	startMargin = 2 * time.Second
 )
 
-// Finder keeps a roster up to date. It is safe for concurrent use.
+// Finder keeps a topology up to date. It is safe for concurrent use.
 type Finder struct {
 	peers     Peers
 	newestMap func() *shardmap.Map
 	hub       *pubsub.Hub
-	roster    atomic.Pointer[Roster]
+	topology  atomic.Pointer[Topology]
 
-	// mu guards the following fields and serializes updates of roster.
+	// mu guards the following fields and serializes updates of topology.
 	mu       sync.Mutex
 	shardMap *shardmap.Map
 	// listed caches listNodes(shardMap).
@@ -75,15 +75,15 @@ type presence struct {
 	lastDown time.Time
 }
 
-// New returns a finder that publishes Sentinel's events on hub. It has no roster before the first Update.
+// New returns a finder that publishes Sentinel's events on hub. It has no topology before the first Update.
 func New(peers Peers, newestMap func() *shardmap.Map, hub *pubsub.Hub) *Finder {
 	return &Finder{peers: peers, newestMap: newestMap, hub: hub}
 }
 
-// Roster returns the current roster. It is nil until Update has found this node in a shard map.
-func (f *Finder) Roster() *Roster { return f.roster.Load() }
+// Topology returns the current topology. It is nil until Update has found this node in a shard map.
+func (f *Finder) Topology() *Topology { return f.topology.Load() }
 
-// Follow keeps updating the roster until the given channel is closed.
+// Follow keeps updating the topology until the given channel is closed.
 func (f *Finder) Follow(closed <-chan struct{}) {
 	ticker := tick.New(checkPeriod)
 	defer ticker.Stop()
@@ -98,7 +98,7 @@ func (f *Finder) Follow(closed <-chan struct{}) {
 	}
 }
 
-// Update makes a new roster if anything has changed, and tells Sentinel clients.
+// Update makes a new topology if anything has changed, and tells Sentinel clients.
 func (f *Finder) Update(now time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -111,7 +111,7 @@ func (f *Finder) Update(now time.Time) {
 		return
 	}
 	nodes := slices.Clone(f.listed)
-	oldRoster := f.roster.Load()
+	oldTopology := f.topology.Load()
 	id := f.peers.Self()
 	selfIndex := slices.IndexFunc(nodes, func(m listedNode) bool { return m.id == id })
 	if selfIndex < 0 {
@@ -119,24 +119,24 @@ func (f *Finder) Update(now time.Time) {
 		return
 	}
 	for _, i := range f.chooseActive(nodes, selfIndex, now) {
-		nodes[i].activeSince = cmp.Or(oldRoster.activeSince(nodes[i].id), now)
+		nodes[i].activeSince = cmp.Or(oldTopology.activeSince(nodes[i].id), now)
 	}
 	name := cmp.Or(f.shardMap.MasterName, shardmap.DefaultMasterName)
 	var oldLeaders *leaderTable
-	if oldRoster != nil {
-		oldLeaders = oldRoster.leaders
+	if oldTopology != nil {
+		oldLeaders = oldTopology.leaders
 	}
 	leaders := newLeaderTable(f.shardMap, nodes, id, oldLeaders, now)
-	if oldRoster != nil && oldRoster.masterName == name && slices.Equal(oldRoster.nodes, nodes) && leaders.equal(oldLeaders) {
+	if oldTopology != nil && oldTopology.masterName == name && slices.Equal(oldTopology.nodes, nodes) && leaders.equal(oldLeaders) {
 		return
 	}
-	updatedRoster := newRoster(nodes, selfIndex)
-	updatedRoster.masterName = name
-	updatedRoster.setLeaders(leaders)
-	updatedRoster.inheritLostSlots(oldRoster, now)
-	f.roster.Store(updatedRoster)
-	if oldRoster != nil {
-		f.switchMasters(oldRoster, updatedRoster, now)
+	updatedTopology := newTopology(nodes, selfIndex)
+	updatedTopology.masterName = name
+	updatedTopology.setLeaders(leaders)
+	updatedTopology.inheritLostSlots(oldTopology, now)
+	f.topology.Store(updatedTopology)
+	if oldTopology != nil {
+		f.switchMasters(oldTopology, updatedTopology, now)
 	}
 }
 
@@ -147,7 +147,7 @@ func (f *Finder) allServe() bool {
 }
 
 // activeSince returns when a node began to accept clients, or zero if it accepts none. r may be nil.
-func (r *Roster) activeSince(id raft.NodeID) time.Time {
+func (r *Topology) activeSince(id raft.NodeID) time.Time {
 	if r != nil {
 		byID := func(m listedNode, id raft.NodeID) int { return cmp.Compare(m.id, id) }
 		if i, found := slices.BinarySearchFunc(r.nodes, id, byID); found {

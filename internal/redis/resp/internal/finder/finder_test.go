@@ -60,7 +60,7 @@ func TestWhichNodesAcceptClients(t *testing.T) {
 		second int
 		// silentIDs has a digit for each node that does not respond. Node IDs begin at 1.
 		silentIDs string
-		// wantIndexes lists the nodes that take clients, by their index in the roster, which begins at 0.
+		// wantIndexes lists the nodes that take clients, by their index in the topology, which begins at 0.
 		wantIndexes []int
 		situation   string
 	}{
@@ -78,7 +78,7 @@ func TestWhichNodesAcceptClients(t *testing.T) {
 			nodes.silent[id].Store(strings.Contains(step.silentIDs, fmt.Sprint(id)))
 		}
 		f.Update(began.Add(time.Duration(step.second) * time.Second))
-		if got := f.Roster().active; !slices.Equal(got, step.wantIndexes) {
+		if got := f.Topology().active; !slices.Equal(got, step.wantIndexes) {
 			t.Errorf("%s: the nodes with the indexes %v take clients, want %v", step.situation, got, step.wantIndexes)
 		}
 	}
@@ -97,7 +97,7 @@ func TestARecoveredSurvivorKeepsItsClients(t *testing.T) {
 		}
 		f := New(nodes, func() *shardmap.Map { return m }, nil)
 		f.Update(time.Now())
-		if got := f.Roster().Owns(0); got != wantOwn {
+		if got := f.Topology().Owns(0); got != wantOwn {
 			t.Errorf("if node %d has the last group, node 1 takes clients: %t, want %t", voter, got, wantOwn)
 		}
 	}

@@ -34,7 +34,7 @@ type hints struct {
 }
 
 // target returns the node to which a command is redirected, or nil if it gets no hint.
-func (h *hints) target(r *Roster, cmd Command, c Conn) *listedNode {
+func (h *hints) target(r *Topology, cmd Command, c Conn) *listedNode {
 	owner := r.leaders.ownerOfSlot(cmd.Slot)
 	if !owner.precedesSelf || isAmongFew(cmd.Slot) {
 		return nil

@@ -53,7 +53,7 @@ func (c *fakeConn) receive(pipeline string) {
 }
 
 // send returns the indexes of the commands of a pipeline that get MOVED. What follows a bar arrives late.
-func (c *fakeConn) send(r *Roster, pipeline string) (moved []int) {
+func (c *fakeConn) send(r *Topology, pipeline string) (moved []int) {
 	c.redirects.RecordWait(time.Since(c.sentAt), time.Since(c.sentAt))
 	c.sentAt = time.Now()
 	c.commands = nil
@@ -68,7 +68,7 @@ func (c *fakeConn) send(r *Roster, pipeline string) (moved []int) {
 }
 
 // repeat sends a pipeline every 100 ms until some of its commands get MOVED, or for a minute.
-func (c *fakeConn) repeat(r *Roster, pipeline string) (moved []int, after time.Duration) {
+func (c *fakeConn) repeat(r *Topology, pipeline string) (moved []int, after time.Duration) {
 	for began := time.Now(); time.Since(began) < time.Minute; time.Sleep(100 * time.Millisecond) {
 		if moved := c.send(r, pipeline); moved != nil {
 			return moved, time.Since(began)
@@ -77,9 +77,9 @@ func (c *fakeConn) repeat(r *Roster, pipeline string) (moved []int, after time.D
 	return nil, 0
 }
 
-// settledRoster returns the roster of a node that leads the slots from 8192 on, but not those below.
-func settledRoster() *Roster {
-	r := rosterAt(3, slotsMap(2), 0b1111, nil)
+// settledTopology returns the topology of a node that leads the slots from 8192 on, but not those below.
+func settledTopology() *Topology {
+	r := topologyAt(3, slotsMap(2), 0b1111, nil)
 	time.Sleep(time.Minute)
 	return r
 }
@@ -110,7 +110,7 @@ func TestWhichCommandOfAPipelineGetsTheHint(t *testing.T) {
 	} {
 		bubble.Test(t, func(t *testing.T) {
 			c := &fakeConn{client: test.client}
-			if got, _ := c.repeat(settledRoster(), test.pipeline); !slices.Equal(got, test.want) {
+			if got, _ := c.repeat(settledTopology(), test.pipeline); !slices.Equal(got, test.want) {
 				t.Errorf("%+v: the commands %v get MOVED", test, got)
 			}
 		})
@@ -120,7 +120,7 @@ func TestWhichCommandOfAPipelineGetsTheHint(t *testing.T) {
 func TestALargePipelineGetsNoHintBeforeItsEnd(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := &fakeConn{client: Client{Library: "rueidis"}, isBulk: true}
-		if got, _ := c.repeat(settledRoster(), "300 301"); got != nil {
+		if got, _ := c.repeat(settledTopology(), "300 301"); got != nil {
 			t.Errorf("the commands %v get MOVED", got)
 		}
 	})
@@ -128,7 +128,7 @@ func TestALargePipelineGetsNoHintBeforeItsEnd(t *testing.T) {
 
 func TestWhenAHintIsGiven(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		r, c := settledRoster(), new(fakeConn)
+		r, c := settledTopology(), new(fakeConn)
 		check := func(what string, want time.Duration) {
 			t.Helper()
 			if _, got := c.repeat(r, "300"); got != want {
@@ -142,10 +142,10 @@ func TestWhenAHintIsGiven(t *testing.T) {
 		check("after a long pause", hintAfter)
 
 		time.Sleep(hintAfter)
-		r = rosterAt(3, slotsMap(1), 0b1111, r)
+		r = topologyAt(3, slotsMap(1), 0b1111, r)
 		check("after a move", settleTime)
 		time.Sleep(hintAfter)
-		r = rosterAt(3, slotsMap(1), 0b1011, r)
+		r = topologyAt(3, slotsMap(1), 0b1011, r)
 		check("after a failure", lendAllTime+noticeSkew)
 	})
 }
@@ -164,7 +164,7 @@ func TestWhatFollowsAHint(t *testing.T) {
 		{"a command that its leader sends back is run", []string{"300:a", "300:b"}, "[[] []]"},
 	} {
 		bubble.Test(t, func(t *testing.T) {
-			r, c := settledRoster(), &fakeConn{client: Client{Library: "rueidis"}}
+			r, c := settledTopology(), &fakeConn{client: Client{Library: "rueidis"}}
 			c.repeat(r, "300:a 300:a")
 			var got [][]int
 			for _, pipeline := range test.later {
@@ -179,7 +179,7 @@ func TestWhatFollowsAHint(t *testing.T) {
 
 func TestACommandThatComesBackOnAnotherConnectionIsRun(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		r, first, second := settledRoster(), new(fakeConn), new(fakeConn)
+		r, first, second := settledTopology(), new(fakeConn), new(fakeConn)
 		second.send(r, "301")
 		first.repeat(r, "300")
 		if second.send(r, "300") != nil {

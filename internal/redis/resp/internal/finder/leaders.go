@@ -54,7 +54,7 @@ type leaderTable struct {
 
 // shardOwner is the node to which clients send the commands for a shard.
 type shardOwner struct {
-	// node is 0 if no member of the shard's group takes clients. Otherwise index is its position in Roster.nodes.
+	// node is 0 if no member of the shard's group takes clients. Otherwise index is its position in Topology.nodes.
 	node  raft.NodeID
 	index int
 	// precedesSelf is true if the owner comes before this node among the group's candidates. Redirects only go in that
@@ -141,7 +141,7 @@ func (t *leaderTable) ownerOfSlot(slot int) shardOwner {
 }
 
 // listedAt returns the index of the node at which a slot is listed, given that of its leader.
-func (r *Roster) listedAt(slot, leader int) int {
+func (r *Topology) listedAt(slot, leader int) int {
 	if !r.leaders.lending.includes(slot) {
 		return leader
 	}
@@ -149,12 +149,12 @@ func (r *Roster) listedAt(slot, leader int) int {
 }
 
 // nextActive returns the index of the active node that follows an active node.
-func (r *Roster) nextActive(index int) int {
+func (r *Topology) nextActive(index int) int {
 	return r.active[(slices.Index(r.active, index)+1)%len(r.active)]
 }
 
 // borrower returns the node to which this node has lent a slot, or nil.
-func (r *Roster) borrower(slot int) *listedNode {
+func (r *Topology) borrower(slot int) *listedNode {
 	if owner := r.leaders.ownerOfSlot(slot); owner.node == 0 || owner.index != r.self || r.Owns(slot) {
 		return nil
 	}

@@ -22,15 +22,15 @@ func slotsMap(preferred raft.NodeID) *shardmap.Map {
 	return m
 }
 
-// rosterAt returns the roster of a node. Bit i of active says whether the node with the index i takes clients.
-func rosterAt(self int, m *shardmap.Map, active uint, old *Roster) *Roster {
+// topologyAt returns the topology of a node. Bit i of active says whether the node with the index i takes clients.
+func topologyAt(self int, m *shardmap.Map, active uint, old *Topology) *Topology {
 	nodes := listNodes(m)
 	for i := range nodes {
 		if active>>i&1 == 1 {
 			nodes[i].activeSince = time.Now()
 		}
 	}
-	r := newRoster(nodes, self)
+	r := newTopology(nodes, self)
 	var oldLeaders *leaderTable
 	if old != nil {
 		oldLeaders = old.leaders
@@ -42,11 +42,11 @@ func rosterAt(self int, m *shardmap.Map, active uint, old *Roster) *Roster {
 
 func TestASlotIsListedAtItsLeader(t *testing.T) {
 	for active, want := range map[uint]int{0b1111: 2, 0b1011: 0, 0b1010: 1, 0b1000: 3} {
-		if got := rosterAt(0, slotsMap(3), active, nil).owner(8191); got != want {
+		if got := topologyAt(0, slotsMap(3), active, nil).owner(8191); got != want {
 			t.Errorf("with the active nodes %04b, the owner has the index %d, want %d", active, got, want)
 		}
 	}
-	if ranges := rosterAt(0, slotsMap(3), 0b1111, nil).ranges(); len(ranges) != 2 || ranges[1] != (slotRange{8192, 16383, 3}) {
+	if ranges := topologyAt(0, slotsMap(3), 0b1111, nil).ranges(); len(ranges) != 2 || ranges[1] != (slotRange{8192, 16383, 3}) {
 		t.Errorf("the ranges are %v, want one for each shard", ranges)
 	}
 }
@@ -54,7 +54,7 @@ func TestASlotIsListedAtItsLeader(t *testing.T) {
 // Clients ask only the nodes that have slots, so these must cover everything.
 func TestOnlyNodesWithSlotsHaveAShare(t *testing.T) {
 	for self, want := range [][2]int{{0, 0}, {0, 0}, {0, 5}, {5, 10}} {
-		if from, to := rosterAt(self, slotsMap(3), 0b1111, nil).OwnRange(10); [2]int{from, to} != want {
+		if from, to := topologyAt(self, slotsMap(3), 0b1111, nil).OwnRange(10); [2]int{from, to} != want {
 			t.Errorf("the node with the index %d has the range from %d to %d, want %v", self, from, to, want)
 		}
 	}
@@ -66,7 +66,7 @@ func TestHintsFormNoCycle(t *testing.T) {
 	var redirects [nodes][nodes]bool
 	for self := range nodes {
 		for active := uint(1); active < 1<<nodes; active++ {
-			if owner := rosterAt(self, slotsMap(2), active, nil).leaders.ownerOfSlot(0); owner.precedesSelf {
+			if owner := topologyAt(self, slotsMap(2), active, nil).leaders.ownerOfSlot(0); owner.precedesSelf {
 				redirects[self][owner.index] = true
 			}
 		}
@@ -77,7 +77,7 @@ func TestHintsFormNoCycle(t *testing.T) {
 }
 
 func TestALostSlotCountsAsGivenAwayForAWhile(t *testing.T) {
-	r := rosterAt(0, slotsMap(2), 0b1111, rosterAt(0, slotsMap(1), 0b1111, nil))
+	r := topologyAt(0, slotsMap(2), 0b1111, topologyAt(0, slotsMap(1), 0b1111, nil))
 	if !r.HasGivenAway(300, time.Now()) || r.HasGivenAway(9000, time.Now()) || r.HasGivenAway(300, time.Now().Add(lostSlotTime)) {
 		t.Error("want only the slot of the former own shard to count as lost, and only for a while")
 	}
@@ -85,10 +85,10 @@ func TestALostSlotCountsAsGivenAwayForAWhile(t *testing.T) {
 
 func TestLeadersLendSlotsWhileANodeIsDown(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		var r *Roster
-		// redirected updates the roster of the leader of shard 0, and counts the slots of that shard that get MOVED.
+		var r *Topology
+		// redirected updates the topology of the leader of shard 0, and counts the slots of that shard that get MOVED.
 		redirected := func(active uint) (count int) {
-			r = rosterAt(0, slotsMap(1), active, r)
+			r = topologyAt(0, slotsMap(1), active, r)
 			for slot := range slotCount / 2 {
 				addr := new(Redirects).Decide(r, Command{Slot: slot, IsPlain: true}, nil, new(fakeConn)).Addr
 				if addr == "" {

@@ -9,16 +9,16 @@ import (
 // node after another may have passed the new owner before that got the slot.
 const lostSlotTime = 10 * time.Minute
 
-// lostSlots records when this node has lost each slot. All rosters of a node share it. It is safe for concurrent use.
+// lostSlots records when this node has lost each slot. All topologies of a node share it. It is safe for concurrent use.
 type lostSlots struct {
-	// began is the time of the node's first roster.
+	// began is the time of the node's first topology.
 	began time.Time
 	// reportedFor is indexed by slot. SCAN includes the slot until this time.Duration has passed since began.
 	reportedFor [slotCount]atomic.Int64
 }
 
-// inheritLostSlots completes a new roster. The argument old is the previous one, and may be nil.
-func (r *Roster) inheritLostSlots(old *Roster, now time.Time) {
+// inheritLostSlots completes a new topology. The argument old is the previous one, and may be nil.
+func (r *Topology) inheritLostSlots(old *Topology, now time.Time) {
 	if old == nil {
 		r.lost = &lostSlots{began: now}
 		return
@@ -38,6 +38,6 @@ func (r *Roster) inheritLostSlots(old *Roster, now time.Time) {
 }
 
 // HasGivenAway reports whether this node has lent a slot, or has lost it within lostSlotTime.
-func (r *Roster) HasGivenAway(slot int, now time.Time) bool {
+func (r *Topology) HasGivenAway(slot int, now time.Time) bool {
 	return r.borrower(slot) != nil || int64(now.Sub(r.lost.began)) < r.lost.reportedFor[slot].Load()
 }

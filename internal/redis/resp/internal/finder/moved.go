@@ -24,7 +24,7 @@ const (
 )
 
 // movedSlots holds the slots for which a connection has just replied MOVED. The client may have sent further commands
-// for them before it has seen that. These must take the same way, as in Redis Cluster, even if the roster has changed.
+// for them before it has seen that. These must take the same way, as in Redis Cluster, even if the topology has changed.
 //
 // The target may send the commands back, for example because it has begun to lend the slot. This node then runs them.
 type movedSlots struct {
@@ -82,7 +82,7 @@ func (m *movedSlots) advance(wait, sinceSent time.Duration) (pause time.Duration
 }
 
 // follow returns a moved slot that a command uses, and its target. That is nil if there is none.
-func (m *movedSlots) follow(r *Roster, cmd Command, usedSlots []int, c Conn) (slot int, target *listedNode) {
+func (m *movedSlots) follow(r *Topology, cmd Command, usedSlots []int, c Conn) (slot int, target *listedNode) {
 	for _, slot := range usedSlots {
 		s, isMoved := m.slots[slot]
 		if !isMoved {
@@ -121,7 +121,7 @@ func (m *movedSlots) addOthers(usedSlots []int, s movedSlot) {
 }
 
 // recordAndCheckReturn reports whether a command begins a batch that was redirected before, and has come back.
-func (m *movedSlots) recordAndCheckReturn(r *Roster, cmd Command, c Conn) bool {
+func (m *movedSlots) recordAndCheckReturn(r *Topology, cmd Command, c Conn) bool {
 	if cmd.Slot != NoSlot && r.redirectTarget(cmd.Slot, c.Client().ConnectedAt) != nil {
 		// The other node ends such a loop.
 		return false

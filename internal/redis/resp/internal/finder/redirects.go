@@ -41,7 +41,7 @@ func (d *Redirects) RecordWait(wait, sinceSent time.Duration) (pause time.Durati
 }
 
 // Decide returns the redirect for a command. usedSlots has the slots of all its keys.
-func (d *Redirects) Decide(r *Roster, cmd Command, usedSlots []int, c Conn) Redirect {
+func (d *Redirects) Decide(r *Topology, cmd Command, usedSlots []int, c Conn) Redirect {
 	if d.loop.isStuck {
 		return Redirect{}
 	}
@@ -62,7 +62,7 @@ func (d *Redirects) Decide(r *Roster, cmd Command, usedSlots []int, c Conn) Redi
 }
 
 // begin returns the node to which a plain command is redirected as the first of its slot, or nil.
-func (d *Redirects) begin(r *Roster, cmd Command, c Conn) *listedNode {
+func (d *Redirects) begin(r *Topology, cmd Command, c Conn) *listedNode {
 	if len(d.moved.slots) >= begunSlotsMax {
 		return nil
 	}

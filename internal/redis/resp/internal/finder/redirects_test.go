@@ -32,9 +32,9 @@ func TestRedirectLoops(t *testing.T) {
 	}
 }
 
-// lendingRoster returns the roster of a node that has just lent the slots below 8192 to the node with the index 2.
-func lendingRoster() *Roster {
-	return rosterAt(0, slotsMap(1), 0b1101, rosterAt(0, slotsMap(1), 0b1111, nil))
+// lendingTopology returns the topology of a node that has just lent the slots below 8192 to the node with the index 2.
+func lendingTopology() *Topology {
+	return topologyAt(0, slotsMap(1), 0b1101, topologyAt(0, slotsMap(1), 0b1111, nil))
 }
 
 func TestWhichPipelinesBeginARedirect(t *testing.T) {
@@ -44,13 +44,13 @@ func TestWhichPipelinesBeginARedirect(t *testing.T) {
 		{"go-redis", "300 multi 300", "[0 2]"},
 	} {
 		c := &fakeConn{client: Client{Library: test.library}}
-		if got := fmt.Sprint(c.send(lendingRoster(), test.pipeline)); got != test.want {
+		if got := fmt.Sprint(c.send(lendingTopology(), test.pipeline)); got != test.want {
 			t.Errorf("%+v: the commands %s get MOVED", test, got)
 		}
 	}
 }
 
-func TestWhatFollowsARedirectAfterTheRosterHasChanged(t *testing.T) {
+func TestWhatFollowsARedirectAfterTheTopologyHasChanged(t *testing.T) {
 	for name, test := range map[string]struct {
 		active uint
 		// later holds what is sent, 100 ms apart, after the command "300:a" has got MOVED.
@@ -62,9 +62,9 @@ func TestWhatFollowsARedirectAfterTheRosterHasChanged(t *testing.T) {
 		"nothing is sent to a node that is down":         {0b0001, []string{"300:b"}, "[[]]"},
 	} {
 		bubble.Test(t, func(t *testing.T) {
-			r, c := lendingRoster(), new(fakeConn)
+			r, c := lendingTopology(), new(fakeConn)
 			c.send(r, "300:a")
-			r = rosterAt(0, slotsMap(1), test.active, r)
+			r = topologyAt(0, slotsMap(1), test.active, r)
 			var got [][]int
 			for _, pipeline := range test.later {
 				time.Sleep(100 * time.Millisecond)
@@ -79,7 +79,7 @@ func TestWhatFollowsARedirectAfterTheRosterHasChanged(t *testing.T) {
 
 func TestAConnectionRedirectsALimitedNumberOfSlots(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		r, c := lendingRoster(), new(fakeConn)
+		r, c := lendingTopology(), new(fakeConn)
 		for slot := range begunSlotsMax {
 			c.send(r, fmt.Sprint(slot))
 		}
@@ -93,7 +93,7 @@ func TestAConnectionRedirectsALimitedNumberOfSlots(t *testing.T) {
 
 func TestAStreamOnSeveralSlotsPausesWhenItsRedirectEnds(t *testing.T) {
 	const gap = 10 * time.Millisecond
-	r, c := lendingRoster(), new(fakeConn)
+	r, c := lendingTopology(), new(fakeConn)
 	c.send(r, "300")
 	for elapsed := gap; elapsed < continueTime; elapsed += gap {
 		pause := c.redirects.RecordWait(gap, gap)

@@ -10,10 +10,10 @@ import (
 )
 
 // MyID returns the reply to CLUSTER MYID and SENTINEL MYID.
-func (r *Roster) MyID() reply.Reply { return reply.Text(r.nodes[r.self].runID) }
+func (r *Topology) MyID() reply.Reply { return reply.Text(r.nodes[r.self].runID) }
 
 // Slots returns the reply to CLUSTER SLOTS.
-func (r *Roster) Slots() reply.Reply {
+func (r *Topology) Slots() reply.Reply {
 	list := reply.Array()
 	for _, s := range r.ranges() {
 		owner := &r.nodes[s.owner]
@@ -26,7 +26,7 @@ func (r *Roster) Slots() reply.Reply {
 // Shards returns the reply to CLUSTER SHARDS. usesTLS is true if the client uses TLS. A node that takes no clients is left
 // out. In a shard of its own it would look like a master without a successor, and go-redis would then refuse all commands
 // that go to each master.
-func (r *Roster) Shards(usesTLS bool) reply.Reply {
+func (r *Topology) Shards(usesTLS bool) reply.Reply {
 	list := reply.Array()
 	bounds := make([][]reply.Reply, len(r.nodes))
 	for _, s := range r.ranges() {
@@ -51,7 +51,7 @@ func (r *Roster) Shards(usesTLS bool) reply.Reply {
 // Nodes returns the reply to CLUSTER NODES. Another node that takes no clients looks like a failed master whose slots have
 // been taken over. If it vanished instead, clients such as Nchan would keep waiting for it. There is no cluster bus, so the
 // bus port is 0.
-func (r *Roster) Nodes() reply.Reply {
+func (r *Topology) Nodes() reply.Reply {
 	ranges := make([]string, len(r.nodes))
 	for _, s := range r.ranges() {
 		ranges[s.owner] += fmt.Sprintf(" %d-%d", s.first, s.last)
@@ -72,26 +72,26 @@ func (r *Roster) Nodes() reply.Reply {
 }
 
 // Info returns the reply to CLUSTER INFO.
-func (r *Roster) Info() reply.Reply {
+func (r *Topology) Info() reply.Reply {
 	return reply.Verbatim(fmt.Sprintf("cluster_state:ok\r\ncluster_slots_assigned:%d\r\ncluster_slots_ok:%[1]d\r\ncluster_slots_pfail:0\r\ncluster_slots_fail:0\r\n"+
 		"cluster_known_nodes:%d\r\ncluster_size:%d\r\ncluster_current_epoch:%d\r\ncluster_my_epoch:%d\r\n",
 		slotCount, len(r.nodes), len(r.active), r.nodes[len(r.nodes)-1].id, r.nodes[r.self].id))
 }
 
 // MasterName returns the only master name that Sentinel clients can ask for.
-func (r *Roster) MasterName() string { return r.masterName }
+func (r *Topology) MasterName() string { return r.masterName }
 
 // ActiveCount returns the number of nodes that take clients.
-func (r *Roster) ActiveCount() int { return len(r.active) }
+func (r *Topology) ActiveCount() int { return len(r.active) }
 
 // MasterAddr returns the reply to SENTINEL GET-MASTER-ADDR-BY-NAME for a client.
-func (r *Roster) MasterAddr(client netip.Addr) reply.Reply {
+func (r *Topology) MasterAddr(client netip.Addr) reply.Reply {
 	master := r.master(client)
 	return reply.Array(reply.Text(master.host), reply.Text(strconv.Itoa(master.port)))
 }
 
 // Master returns the reply to SENTINEL MASTER for a client.
-func (r *Roster) Master(client netip.Addr) reply.Reply {
+func (r *Topology) Master(client netip.Addr) reply.Reply {
 	master := r.master(client)
 	return textMap("name", r.masterName, "ip", master.host, "port", strconv.Itoa(master.port), "runid", master.runID,
 		"flags", "master", "role-reported", "master", "config-epoch", "0", "num-slaves", "0",
@@ -99,7 +99,7 @@ func (r *Roster) Master(client netip.Addr) reply.Reply {
 }
 
 // Sentinels returns the reply to SENTINEL SENTINELS.
-func (r *Roster) Sentinels() reply.Reply {
+func (r *Topology) Sentinels() reply.Reply {
 	list := reply.Array()
 	for i := range r.nodes {
 		if sentinel := &r.nodes[i]; i != r.self {

@@ -22,36 +22,36 @@ const reconnectTime = time.Second
 // does not get the event then.
 type heldSwitch struct {
 	due         time.Time
-	oldRoster   *Roster
+	oldTopology *Topology
 	subscribers map[pubsub.Subscriber]bool
 }
 
 // switchMasters sends +switch-master to the subscribers whose master has changed. Losing a machine does not close its
 // connections, so without this event clients would wait for their timeouts. If the old master is down, +sdown is sent
 // first, as in Redis. node-redis receives only +sdown, because it subscribes to switch-master without the plus sign.
-func (f *Finder) switchMasters(oldRoster, newRoster *Roster, now time.Time) {
+func (f *Finder) switchMasters(oldTopology, newTopology *Topology, now time.Time) {
 	// These subscribers, such as rueidis, wait for events instead of asking. ioredis is not among them.
 	hearsSDown := make(map[pubsub.Subscriber]bool)
 	f.publish("+sdown", func(sub pubsub.Subscriber, client netip.Addr) string {
 		hearsSDown[sub] = true
-		oldMaster := oldRoster.master(client)
-		if !newRoster.activeSince(oldMaster.id).IsZero() {
+		oldMaster := oldTopology.master(client)
+		if !newTopology.activeSince(oldMaster.id).IsZero() {
 			return ""
 		}
-		return fmt.Sprintf("master %s %s %d", newRoster.masterName, oldMaster.host, oldMaster.port)
+		return fmt.Sprintf("master %s %s %d", newTopology.masterName, oldMaster.host, oldMaster.port)
 	})
-	held := heldSwitch{due: now.Add(reconnectTime), oldRoster: oldRoster, subscribers: make(map[pubsub.Subscriber]bool)}
+	held := heldSwitch{due: now.Add(reconnectTime), oldTopology: oldTopology, subscribers: make(map[pubsub.Subscriber]bool)}
 	hasClosed := make(map[*listedNode]bool)
-	for _, i := range oldRoster.active {
-		n := &oldRoster.nodes[i]
-		hasClosed[n] = i != oldRoster.self && !f.peers.Serves(n.id) && !f.peers.Hangs(n.id)
+	for _, i := range oldTopology.active {
+		n := &oldTopology.nodes[i]
+		hasClosed[n] = i != oldTopology.self && !f.peers.Serves(n.id) && !f.peers.Hangs(n.id)
 	}
 	f.publish("+switch-master", func(sub pubsub.Subscriber, client netip.Addr) string {
-		if hasClosed[oldRoster.master(client)] && !hearsSDown[sub] {
+		if hasClosed[oldTopology.master(client)] && !hearsSDown[sub] {
 			held.subscribers[sub] = true
 			return ""
 		}
-		return switchMessage(oldRoster, newRoster, client)
+		return switchMessage(oldTopology, newTopology, client)
 	})
 	if len(held.subscribers) > 0 {
 		f.held = append(f.held, held)
@@ -67,18 +67,18 @@ func (f *Finder) sendHeldSwitches(now time.Time) {
 			if !held.subscribers[sub] {
 				return ""
 			}
-			return switchMessage(held.oldRoster, f.Roster(), client)
+			return switchMessage(held.oldTopology, f.Topology(), client)
 		})
 	}
 }
 
 // switchMessage returns the text of +switch-master for a client, or "" if its master is the same.
-func switchMessage(oldRoster, newRoster *Roster, client netip.Addr) string {
-	oldMaster, newMaster := oldRoster.master(client), newRoster.master(client)
+func switchMessage(oldTopology, newTopology *Topology, client netip.Addr) string {
+	oldMaster, newMaster := oldTopology.master(client), newTopology.master(client)
 	if oldMaster.host == newMaster.host && oldMaster.port == newMaster.port {
 		return ""
 	}
-	return fmt.Sprintf("%s %s %d %s %d", newRoster.masterName, oldMaster.host, oldMaster.port, newMaster.host, newMaster.port)
+	return fmt.Sprintf("%s %s %d %s %d", newTopology.masterName, oldMaster.host, oldMaster.port, newMaster.host, newMaster.port)
 }
 
 // publish sends each subscriber of the finder port its message, unless that is "".

@@ -29,7 +29,7 @@ func TestClientsOfAKilledNodeGetTimeToReconnect(t *testing.T) {
 		f := New(nodes, nodes.Map, hub)
 		f.Update(began)
 		addr := netip.MustParseAddr("10.0.0.1")
-		for f.Roster().master(addr).id != 2 {
+		for f.Topology().master(addr).id != 2 {
 			addr = addr.Next()
 		}
 		subscribe := func(channels ...string) *listener {

@@ -10,25 +10,25 @@ import (
 )
 
 const (
-	tenureTTLDefault = 10 * time.Second
-	tenureTTLMin     = 100 * time.Millisecond
+	leaseTTLDefault = 10 * time.Second
+	leaseTTLMin     = 100 * time.Millisecond
 )
 
-func checkTenureTTL(ttl time.Duration) error {
-	if ttl < tenureTTLMin {
-		return fmt.Errorf("%w: the TTL is %v, the minimum is %v", ErrInvalid, ttl, tenureTTLMin)
+func checkLeaseTTL(ttl time.Duration) error {
+	if ttl < leaseTTLMin {
+		return fmt.Errorf("%w: the TTL is %v, the minimum is %v", ErrInvalid, ttl, leaseTTLMin)
 	}
 	return nil
 }
 
-// tenure is the time in which a Lock or an Owner is held. It renews a record with a TTL in the cluster, and ends before
+// lease is the time in which a Lock or an Owner is held. It renews a record with a TTL in the cluster, and ends before
 // that record can expire.
-type tenure struct {
+type lease struct {
 	client *Client
 	ttl    time.Duration
 	// errLapsed and errClosed are the causes for a missed renewal and for Client.Close.
 	errLapsed, errClosed error
-	// ctx is cancelled when the tenure ends, with a cause that matches ErrNotHeld.
+	// ctx is cancelled when the lease ends, with a cause that matches ErrNotHeld.
 	ctx context.Context
 	end context.CancelCauseFunc
 
@@ -41,40 +41,40 @@ type tenure struct {
 	renewErr error
 }
 
-// begin starts the renewals, after the record has been written. The tenure's context has the values of ctx.
-func (t *tenure) begin(ctx context.Context, renew func() error) {
+// begin starts the renewals, after the record has been written. The lease's context has the values of ctx.
+func (t *lease) begin(ctx context.Context, renew func() error) {
 	t.ctx, t.end = context.WithCancelCause(context.WithoutCancel(ctx))
 	if !t.client.goBackground(func() { t.keepAlive(renew) }) {
 		t.end(t.errClosed)
 	}
 }
 
-// tenureContext is the context of a tenure. It checks the clock, because timers are late after the process was paused.
-type tenureContext struct {
+// leaseContext is the context of a lease. It checks the clock, because timers are late after the process was paused.
+type leaseContext struct {
 	context.Context
-	tenure *tenure
+	lease *lease
 }
 
 // Done implements context.Context.
-func (c tenureContext) Done() <-chan struct{} {
-	c.tenure.checkExpiry()
+func (c leaseContext) Done() <-chan struct{} {
+	c.lease.checkExpiry()
 	return c.Context.Done()
 }
 
 // Err implements context.Context.
-func (c tenureContext) Err() error {
-	c.tenure.checkExpiry()
+func (c leaseContext) Err() error {
+	c.lease.checkExpiry()
 	return c.Context.Err()
 }
 
-// cause returns why the tenure has ended, or nil.
-func (t *tenure) cause() error {
+// cause returns why the lease has ended, or nil.
+func (t *lease) cause() error {
 	t.checkExpiry()
 	return context.Cause(t.ctx)
 }
 
-// checkExpiry returns how long the tenure lasts without a renewal. It ends the tenure if that time is up.
-func (t *tenure) checkExpiry() time.Duration {
+// checkExpiry returns how long the lease lasts without a renewal. It ends the lease if that time is up.
+func (t *lease) checkExpiry() time.Duration {
 	now := t.client.options.Clock()
 	t.mu.Lock()
 	// The monotonic clock may stop while the machine sleeps, and the wall clock may be set back.
@@ -90,8 +90,8 @@ func (t *tenure) checkExpiry() time.Duration {
 	return remaining
 }
 
-// lapse ends the tenure because it was not renewed in time.
-func (t *tenure) lapse() {
+// lapse ends the lease because it was not renewed in time.
+func (t *lease) lapse() {
 	t.mu.Lock()
 	renewErr := t.renewErr
 	t.mu.Unlock()
@@ -104,7 +104,7 @@ func (t *tenure) lapse() {
 }
 
 // recordRenewal records the result of a renewal that was sent at the given time.
-func (t *tenure) recordRenewal(sentAt time.Time, err error) {
+func (t *lease) recordRenewal(sentAt time.Time, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.renewErr = err
@@ -113,8 +113,8 @@ func (t *tenure) recordRenewal(sentAt time.Time, err error) {
 	}
 }
 
-// keepAlive renews the record until the tenure ends.
-func (t *tenure) keepAlive(renew func() error) {
+// keepAlive renews the record until the lease ends.
+func (t *lease) keepAlive(renew func() error) {
 	stopWatchingClose := context.AfterFunc(t.client.ctx, func() { t.end(t.errClosed) })
 	defer stopWatchingClose()
 	expiryTimer := time.AfterFunc(t.checkExpiry(), t.lapse)

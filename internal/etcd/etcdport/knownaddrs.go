@@ -19,28 +19,28 @@ import (
 // Some clients send their first endpoint as the authority on all connections, even after that node has failed. That is
 // when they most need the other addresses, so the port must still recognize the address of a failed node.
 
-// roster holds the addresses of all etcd ports that this node has seen. They are saved in a file, one per line.
-type roster struct {
+// knownAddrs holds the addresses of all etcd ports that this node has seen. They are saved in a file, one per line.
+type knownAddrs struct {
 	// mu guards seen.
 	mu   sync.Mutex
 	seen map[string]time.Time
 }
 
-// The roster is updated at the interval rosterEvery, and holds at most rosterMax addresses.
+// The known addresses are updated at the interval knownAddrsEvery. There are at most knownAddrsMax.
 const (
-	rosterEvery = 5 * time.Second
-	rosterMax   = 4096
+	knownAddrsEvery = 5 * time.Second
+	knownAddrsMax   = 4096
 )
 
 func (s *Server) followNodes() {
 	hasUnsavedChanges := false
-	for tick.Sleep(s.ctx, rosterEvery) == nil {
-		hasUnsavedChanges = s.roster.record(s.options.Nodes()) || hasUnsavedChanges
+	for tick.Sleep(s.ctx, knownAddrsEvery) == nil {
+		hasUnsavedChanges = s.knownAddrs.record(s.options.Nodes()) || hasUnsavedChanges
 		if !hasUnsavedChanges {
 			continue
 		}
-		lines := strings.Join(s.roster.formerAddrs(nil, nil), "\n") + "\n"
-		err := disk.WriteFile(vfs.Default, s.options.RosterFile, []byte(lines))
+		lines := strings.Join(s.knownAddrs.formerAddrs(nil, nil), "\n") + "\n"
+		err := disk.WriteFile(vfs.Default, s.options.KnownAddrsFile, []byte(lines))
 		hasUnsavedChanges = err != nil
 		if hasUnsavedChanges {
 			s.options.Logger.Debug("cannot save the addresses of the etcd ports", "error", err)
@@ -50,14 +50,14 @@ func (s *Server) followNodes() {
 
 // load adds the addresses from a file. It ignores errors, whose only effect is that clients that dial a former node
 // learn no other addresses.
-func (r *roster) load(path string) {
+func (r *knownAddrs) load(path string) {
 	saved, _ := os.ReadFile(path)
 	r.record(strings.Fields(string(saved)))
 }
 
 // record adds the addresses of the nodes that are up, and reports whether one is new. If there are too many, it
 // forgets those seen longest ago.
-func (r *roster) record(liveAddrs []string) (added bool) {
+func (r *knownAddrs) record(liveAddrs []string) (added bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
@@ -66,20 +66,20 @@ func (r *roster) record(liveAddrs []string) (added bool) {
 		r.seen[addr] = now
 		added = added || !isKnown
 	}
-	if len(r.seen) <= rosterMax {
+	if len(r.seen) <= knownAddrsMax {
 		return added
 	}
 	byAge := slices.SortedFunc(maps.Keys(r.seen), func(a, b string) int { return r.seen[a].Compare(r.seen[b]) })
-	for _, addr := range byAge[:len(byAge)-rosterMax] {
+	for _, addr := range byAge[:len(byAge)-knownAddrsMax] {
 		delete(r.seen, addr)
 	}
 	return added
 }
 
-// formerAddrs returns all addresses in the roster, including those still in use. The roster lacks nodes that failed
+// formerAddrs returns all addresses in the knownAddrs, including those still in use. The knownAddrs lacks nodes that failed
 // before this one joined, and the shard map lists no etcd ports. So if m and liveAddrs are given, the method also guesses
 // an address for each node that is down: its host, with the port of this node, which is first in liveAddrs.
-func (r *roster) formerAddrs(liveAddrs []string, m *shardmap.Map) []string {
+func (r *knownAddrs) formerAddrs(liveAddrs []string, m *shardmap.Map) []string {
 	r.mu.Lock()
 	addrs := slices.Collect(maps.Keys(r.seen))
 	r.mu.Unlock()

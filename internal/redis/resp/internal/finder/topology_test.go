@@ -8,9 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// rosterOf returns a roster for a cluster of n nodes, as the node with the index self sees it. The mask active has a
+// topologyOf returns a topology for a cluster of n nodes, as the node with the index self sees it. The mask active has a
 // bit for each node that takes clients. Each node's port is its index, so that tests can identify the node by it.
-func rosterOf(n, self, active int, since time.Time) *Roster {
+func topologyOf(n, self, active int, since time.Time) *Topology {
 	nodes := make([]listedNode, n)
 	for i := range nodes {
 		nodes[i].id = raft.NodeID(i + 1)
@@ -19,7 +19,7 @@ func rosterOf(n, self, active int, since time.Time) *Roster {
 			nodes[i].activeSince = since
 		}
 	}
-	return newRoster(nodes, self)
+	return newTopology(nodes, self)
 }
 
 // someSlots returns one slot from each part of each node's home range.
@@ -30,7 +30,7 @@ func someSlots(n int) (sample []int) {
 	return sample
 }
 
-// TestNoCommandGoesInACircle checks that no command is redirected twice, even if the nodes have different rosters.
+// TestNoCommandGoesInACircle checks that no command is redirected twice, even if the nodes have different topologies.
 func TestNoCommandGoesInACircle(t *testing.T) {
 	const n = 4
 	now := time.Now()
@@ -38,7 +38,7 @@ func TestNoCommandGoesInACircle(t *testing.T) {
 		var redirects [n][n]bool
 		for self := range n {
 			for active := 1; active < 1<<n; active++ {
-				if target := rosterOf(n, self, active, now).redirectTarget(slot, now.Add(-time.Hour)); target != nil {
+				if target := topologyOf(n, self, active, now).redirectTarget(slot, now.Add(-time.Hour)); target != nil {
 					redirects[self][target.port] = true
 				}
 			}
@@ -62,8 +62,8 @@ func TestOldMapsGetMoved(t *testing.T) {
 			allNodesMask := 1<<n - 1
 			getsMoved := func(clientMask, currentMask int) bool {
 				for _, slot := range someSlots(n) {
-					owner := rosterOf(n, 0, clientMask, now).owner(slot)
-					if currentMask>>owner&1 == 1 && rosterOf(n, owner, currentMask, now).redirectTarget(slot, now.Add(-time.Second)) != nil {
+					owner := topologyOf(n, 0, clientMask, now).owner(slot)
+					if currentMask>>owner&1 == 1 && topologyOf(n, owner, currentMask, now).redirectTarget(slot, now.Add(-time.Second)) != nil {
 						return true
 					}
 				}
@@ -75,7 +75,7 @@ func TestOldMapsGetMoved(t *testing.T) {
 			}
 		}
 		for slot := range slotCount {
-			if rosterOf(n, 0, 1<<n-1, now).redirectTarget(slot, now) != nil {
+			if topologyOf(n, 0, 1<<n-1, now).redirectTarget(slot, now) != nil {
 				t.Fatalf("a new connection to a cluster with all nodes up gets MOVED for slot %d", slot)
 			}
 		}
@@ -88,7 +88,7 @@ func TestSlotsAndShardsAreDividedAmongActiveNodes(t *testing.T) {
 	const n, shards = 5, 16
 	for active := 1; active < 1<<n; active++ {
 		next := 0
-		for _, slotRange := range rosterOf(n, 0, active, time.Now()).ranges() {
+		for _, slotRange := range topologyOf(n, 0, active, time.Now()).ranges() {
 			if slotRange.first != next || active>>slotRange.owner&1 == 0 {
 				t.Fatalf("active %b: the range after slot %d is %+v, want an adjacent range with an active owner", active, next-1, slotRange)
 			}
@@ -96,7 +96,7 @@ func TestSlotsAndShardsAreDividedAmongActiveNodes(t *testing.T) {
 		}
 		var reported [shards]int
 		for self := range n {
-			for from, to := rosterOf(n, self, active, time.Now()).OwnRange(shards); from < to; from++ {
+			for from, to := topologyOf(n, self, active, time.Now()).OwnRange(shards); from < to; from++ {
 				reported[from]++
 			}
 		}
@@ -111,12 +111,12 @@ func TestSlotsAndShardsAreDividedAmongActiveNodes(t *testing.T) {
 // TestMastersSpreadAndStay checks that Sentinel clients are spread evenly over the nodes, and that only the clients of
 // a failed node get a new master.
 func TestMastersSpreadAndStay(t *testing.T) {
-	fullRoster, reducedRoster := rosterOf(3, 0, 0b111, time.Now()), rosterOf(3, 2, 0b101, time.Now())
+	fullTopology, reducedTopology := topologyOf(3, 0, 0b111, time.Now()), topologyOf(3, 2, 0b101, time.Now())
 	var clients [3]int
 	for i := range 900 {
 		client := netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})
-		oldMaster := fullRoster.master(client).port
-		newMaster := reducedRoster.master(client).port
+		oldMaster := fullTopology.master(client).port
+		newMaster := reducedTopology.master(client).port
 		clients[oldMaster]++
 		movedNeedlessly := oldMaster != 1 && newMaster != oldMaster
 		if newMaster == 1 || movedNeedlessly {

@@ -18,7 +18,7 @@ func TestAClientThatNamesAFailedNodeGetsTheOtherAddresses(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
 		c.shards.Nodes = []shardmap.Node{{Addr: "10.0.0.4:7", State: shardmap.NodeDown}}
 		c.locked(func() { c.nodes = []string{"10.0.0.2:1", "10.0.0.1:5", "10.0.0.3:1"} })
-		time.Sleep(rosterEvery + time.Second)
+		time.Sleep(knownAddrsEvery + time.Second)
 		c.locked(func() { c.nodes = []string{"10.0.0.2:1", "10.0.0.3:1"} })
 		time.Sleep(time.Minute)
 		// Restart the server.
@@ -47,14 +47,14 @@ func TestAClientThatNamesAFailedNodeGetsTheOtherAddresses(t *testing.T) {
 	})
 }
 
-func TestARosterForgetsTheOldestAddresses(t *testing.T) {
-	r := &roster{seen: map[string]time.Time{"old:1": {}}}
+func TestTheOldestKnownAddressesAreForgotten(t *testing.T) {
+	r := &knownAddrs{seen: map[string]time.Time{"old:1": {}}}
 	var liveAddrs []string
-	for i := range rosterMax {
+	for i := range knownAddrsMax {
 		liveAddrs = append(liveAddrs, fmt.Sprint("new:", i))
 	}
 	r.record(liveAddrs)
-	if addrs := r.formerAddrs(liveAddrs, nil); len(addrs) != rosterMax || slices.Contains(addrs, "old:1") {
-		t.Errorf("the roster has %d addresses; want rosterMax, without the oldest", len(addrs))
+	if addrs := r.formerAddrs(liveAddrs, nil); len(addrs) != knownAddrsMax || slices.Contains(addrs, "old:1") {
+		t.Errorf("the knownAddrs has %d addresses; want knownAddrsMax, without the oldest", len(addrs))
 	}
 }

@@ -33,9 +33,9 @@ func (m *listedNode) finderPort() int    { return m.port + PortOffset }
 // finderAddr returns the address of the finder port. As in Redis, an IPv6 address has no brackets.
 func (m *listedNode) finderAddr() string { return m.host + ":" + strconv.Itoa(m.finderPort()) }
 
-// Roster is an immutable list of the nodes to which clients are sent. Any node can run any command, so it does no harm
-// if nodes have different rosters.
-type Roster struct {
+// Topology is an immutable list of the nodes to which clients are sent. Any node can run any command, so it does no harm
+// if nodes have different topologies.
+type Topology struct {
 	// nodes lists the nodes, sorted by ID.
 	nodes []listedNode
 	// active holds the indexes of the nodes that accept clients. It is never empty.
@@ -53,10 +53,10 @@ type Roster struct {
 }
 
 // OwnAddr returns the address of this node's finder port.
-func (r *Roster) OwnAddr() string { return r.nodes[r.self].finderAddr() }
+func (r *Topology) OwnAddr() string { return r.nodes[r.self].finderAddr() }
 
-func newRoster(nodes []listedNode, self int) *Roster {
-	r := &Roster{nodes: nodes, self: self}
+func newTopology(nodes []listedNode, self int) *Topology {
+	r := &Topology{nodes: nodes, self: self}
 	for i := range nodes {
 		if nodes[i].takesClients() {
 			r.active = append(r.active, i)
@@ -66,8 +66,8 @@ func newRoster(nodes []listedNode, self int) *Roster {
 	return r
 }
 
-// setLeaders completes a new roster. The table may be nil. Otherwise a node that leads no group has no slots.
-func (r *Roster) setLeaders(t *leaderTable) {
+// setLeaders completes a new topology. The table may be nil. Otherwise a node that leads no group has no slots.
+func (r *Topology) setLeaders(t *leaderTable) {
 	r.leaders = t
 	if t == nil {
 		return
@@ -82,7 +82,7 @@ func (r *Roster) setLeaders(t *leaderTable) {
 
 // master chooses the node for a Sentinel client by rendezvous hashing of the client's address. So all nodes choose the
 // same master, and only the clients of a failed node move.
-func (r *Roster) master(client netip.Addr) *listedNode {
+func (r *Topology) master(client netip.Addr) *listedNode {
 	var best *listedNode
 	highest := uint64(0)
 	for _, i := range r.active {
@@ -95,7 +95,7 @@ func (r *Roster) master(client netip.Addr) *listedNode {
 
 // OwnRange returns this node's range when a number of items, such as shards, is divided among the nodes that have slots.
 // It is for clients that add up the replies of all nodes.
-func (r *Roster) OwnRange(items int) (from, to int) {
+func (r *Topology) OwnRange(items int) (from, to int) {
 	i := slices.Index(r.owners, r.self)
 	if i < 0 {
 		return 0, 0
@@ -103,24 +103,24 @@ func (r *Roster) OwnRange(items int) (from, to int) {
 	return i * items / len(r.owners), (i + 1) * items / len(r.owners)
 }
 
-// Unless Roster.leaders names a node, hash slots are unrelated to shards and only spread clients evenly. With n nodes, each node is the "home" of 1/n of
+// Unless Topology.leaders names a node, hash slots are unrelated to shards and only spread clients evenly. With n nodes, each node is the "home" of 1/n of
 // the slots. Each home range is divided again into n parts, one associated with each node.
 //
 // Many clients refresh their slot map only after a MOVED, and the parts exist to trigger one. While node X is down,
 // each home reassigns its part for X to the next active node, and replies MOVED for it. When X is back, the other nodes
 // reply MOVED for X's own part of X's home range. No other slots are redirected, and X never redirects that part. So
-// redirects cannot form a cycle, even if the rosters differ.
+// redirects cannot form a cycle, even if the topologies differ.
 const slotCount = hashslot.Count
 
 // locate returns the indexes of a slot's home node and of the node with which the slot's part is associated.
-func (r *Roster) locate(slot int) (home, partNode int) {
+func (r *Topology) locate(slot int) (home, partNode int) {
 	n := len(r.nodes)
 	part := slot * n * n / slotCount
 	return part / n, part % n
 }
 
 // owner returns the index of the node to which clients are told to send a slot's commands.
-func (r *Roster) owner(slot int) int {
+func (r *Topology) owner(slot int) int {
 	if leader := r.leaders.ownerOfSlot(slot); leader.node != 0 {
 		return r.listedAt(slot, leader.index)
 	}
@@ -136,16 +136,16 @@ func (r *Roster) owner(slot int) int {
 }
 
 // Owns reports whether clients are told to send a slot's commands to this node.
-func (r *Roster) Owns(slot int) bool { return r.owner(slot) == r.self }
+func (r *Topology) Owns(slot int) bool { return r.owner(slot) == r.self }
 
-// HasSameOwner reports whether two rosters assign a slot to the same node.
-func (r *Roster) HasSameOwner(other *Roster, slot int) bool {
+// HasSameOwner reports whether two topologies assign a slot to the same node.
+func (r *Topology) HasSameOwner(other *Topology, slot int) bool {
 	return r.nodes[r.owner(slot)].id == other.nodes[other.owner(slot)].id
 }
 
 // redirectTarget returns the node to which a slot is redirected because some node has failed or returned, or nil.
 // connectedAt is when the client's connection began.
-func (r *Roster) redirectTarget(slot int, connectedAt time.Time) *listedNode {
+func (r *Topology) redirectTarget(slot int, connectedAt time.Time) *listedNode {
 	if r.leaders != nil {
 		return r.borrower(slot)
 	}
@@ -162,7 +162,7 @@ func (r *Roster) redirectTarget(slot int, connectedAt time.Time) *listedNode {
 // slotRange is the slots from first through last, and their owner.
 type slotRange struct{ first, last, owner int }
 
-func (r *Roster) ranges() (ranges []slotRange) {
+func (r *Topology) ranges() (ranges []slotRange) {
 	for slot := range slotCount {
 		if owner, n := r.owner(slot), len(ranges); n > 0 && ranges[n-1].owner == owner {
 			ranges[n-1].last = slot

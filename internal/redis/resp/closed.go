@@ -8,23 +8,23 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/resp/internal/finder"
 )
 
-// Closure reports whether the cluster is closed to clients because it is frozen or a standby. The groups then reject
+// ClosedState reports whether the cluster is closed to clients because it is frozen or a standby. The groups then reject
 // commands on keys. The server must also disconnect subscribers and blocked clients, which would otherwise wait forever
 // for messages and elements that go to another cluster.
-type Closure interface {
+type ClosedState interface {
 	// Refusal returns why the cluster is closed to clients, or "" if it is open. It must not block.
 	Refusal() string
 }
 
-// closureCheckEvery is how often the server checks whether it has to disconnect waiting clients.
-const closureCheckEvery = time.Second
+// closedCheckEvery is how often the server checks whether it has to disconnect waiting clients.
+const closedCheckEvery = time.Second
 
-// closureFault returns an error line if the cluster is closed to clients.
-func (s *Server) closureFault() string {
-	if s.options.Closure == nil {
+// closedFault returns an error line if the cluster is closed to clients.
+func (s *Server) closedFault() string {
+	if s.options.ClosedState == nil {
 		return ""
 	}
-	if reason := s.options.Closure.Refusal(); reason != "" {
+	if reason := s.options.ClosedState.Refusal(); reason != "" {
 		return notApplied + reason
 	}
 	return ""
@@ -32,17 +32,17 @@ func (s *Server) closureFault() string {
 
 // failIfClosed replies with an error if the cluster is closed to clients, and reports whether it did.
 func (j *job) failIfClosed() bool {
-	fault := j.c.server.closureFault()
+	fault := j.c.server.closedFault()
 	if fault != "" {
 		j.fail(fault)
 	}
 	return fault != ""
 }
 
-// followClosure disconnects waiting clients whenever the cluster is closed. Their libraries then reconnect, and a load
+// followClosedState disconnects waiting clients whenever the cluster is closed. Their libraries then reconnect, and a load
 // balancer directs them to the active cluster. It returns when the channel ended is closed.
-func (s *Server) followClosure(ended <-chan struct{}) {
-	ticker := time.NewTicker(closureCheckEvery)
+func (s *Server) followClosedState(ended <-chan struct{}) {
+	ticker := time.NewTicker(closedCheckEvery)
 	defer ticker.Stop()
 	for {
 		select {
@@ -57,7 +57,7 @@ func (s *Server) followClosure(ended <-chan struct{}) {
 }
 
 func (s *Server) dismissWaitersIfClosed() {
-	fault := s.closureFault()
+	fault := s.closedFault()
 	if fault == "" {
 		return
 	}
