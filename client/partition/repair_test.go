@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// reviveLater returns a function that stores the present entries of some workers again, as a restore of release 0.7.0 did.
+// reviveLater returns a function that stores the present entries of some workers again.
 func (f *fleet) reviveLater(workers ...string) (revive func()) {
 	var puts []client.Op
 	for _, name := range workers {

@@ -118,6 +118,7 @@
 //
 //	call.go         a call: the request, its attempts, its place in a lane
 //	attempt.go      one attempt: choose the node, connect, send
+//	response.go     what a response means, and what the router learns from it
 //	retry.go        what follows a failed attempt; rules.go is the table behind it
 //	failover.go     calls leave a silent node for a new leader; silence.go says when a node is silent
 //	halfopen.go     connections that stay silent are closed

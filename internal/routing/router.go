@@ -7,7 +7,6 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
-	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -280,84 +279,6 @@ func (r *Router) start(now time.Time, c *Call) {
 	r.send(now, c)
 }
 
-// Response handles a node's response. It ignores a response to an attempt that has ended.
-func (r *Router) Response(now time.Time, p *flotillav1.Response) {
-	if check := p.GetWaitCheck(); check != nil {
-		r.confirmWait(now, check)
-		return
-	}
-	r.Learn(p.GetMoment())
-	c := r.inFlight[p.GetId()]
-	if c == nil {
-		r.failover.learnFromQuestion(now, p)
-		return
-	}
-	r.noteTransfer(now, c, p)
-	attempt := &c.attempt
-	attempt.link.delay = 0
-	cause := Cause(p.GetCode())
-	needsRoom := p.GetNeedBytes() > 0 && c.replyLimit() > 0
-	switch {
-	case c.needsNewNumber(p):
-		r.finish(now, c, p, nil)
-		return
-	case needsRoom:
-		cause = Cause(flotillav1.Code_OK)
-	case p.GetUndone():
-		// The number is closed, so no attempt can take effect. The caller gets the failures in a response.
-		c.history.mayHaveEffect = false
-		cause = Cause(flotillav1.Code_OK)
-	case p.GetNoSpace():
-		cause = CauseNoSpace
-	case p.GetLocked():
-		cause = CauseLocked
-		c.noteOffer(p)
-	case p.GetLeaderOnly() && attempt.local:
-		cause = causeLeaderOnly
-	case (c.Request.GetSpread() || c.isFrame()) && p.GetCode() == flotillav1.Code_INVALID && p.GetReplayed():
-		// The group has closed the number, so no attempt can take effect.
-		c.history.mayHaveEffect = false
-	case c.party != nil && p.GetVerdict() == flotillav1.Txn_ABORTED:
-		// The transaction was aborted, so earlier attempts had no effect either.
-		c.history.mayHaveEffect = false
-		if p.GetCode() == flotillav1.Code_OK {
-			cause = CauseClosed
-		}
-	}
-	if ruleFor(cause).next != actionDeliver {
-		r.counters.countRefusal(cause)
-		r.learnFromRefusal(now, c, p)
-		kind := refusals.OfResponse(p.GetRefusal(), p.GetMessage())
-		if c.needsLongerAttempt(now, r.attemptTimeout(c), cause, kind) {
-			c.history.timeouts++
-		}
-		r.handleFailure(now, c, cause, detail{p.GetMessage(), kind, p.GetRefusal().GetQuarantined()})
-		return
-	}
-	if newOwner := raft.GroupID(p.GetGroup()); newOwner != 0 && r.routes.recordMove(c.shard, attempt.group, newOwner) {
-		r.refresh()
-	}
-	r.noteServed(now, c)
-	p.Group = uint64(attempt.group)
-	switch g := r.routes.group(attempt.group); {
-	case g == nil:
-	case attempt.local:
-		attempt.replica.Record(now, attempt.read, flotillav1.Code_OK, false)
-	case !c.allowsAnyReplica() && !attempt.selfLeads && !attempt.isStaleFetch():
-		// Only the leader can have sent this response.
-		g.recordLeaderAnswer(attempt.link.target)
-		g.answeredAt = now
-		if c.kind == kindWrite {
-			g.local.stale.writtenAt = now
-		}
-	}
-	if needsRoom {
-		r.endWithNeedBytes(now, c, int(p.GetNeedBytes()))
-		return
-	}
-	r.finish(now, c, p, nil)
-}
-
 // Learn records a moment (a logical timestamp) that the client received outside the router. No later write gets an
 // earlier moment.
 func (r *Router) Learn(moment int64) {
@@ -365,48 +286,6 @@ func (r *Router) Learn(moment int64) {
 	if r.options.ShareMoment != nil {
 		r.moment = r.options.ShareMoment(r.moment)
 	}
-}
-
-// learnFromRefusal records what a refusal says: the leader, the owner, or the group's time.
-func (r *Router) learnFromRefusal(now time.Time, c *Call, p *flotillav1.Response) {
-	switch ruleFor(Cause(p.GetCode())).next {
-	case actionFollowLeader:
-		if g := r.routes.group(c.attempt.group); g != nil {
-			namedLeader := r.routes.node(raft.NodeID(p.GetLeaderNode()), p.GetLeaderAddr())
-			if !r.isReachable(c, namedLeader.Addr) {
-				namedLeader = Target{}
-			}
-			g.recordNotLeader(c.attempt.link.target, namedLeader)
-		}
-		c.history.needsLeader = hasRedisCommands(c.Request) && p.GetLeaderNode() != 0
-	case actionRehome:
-		if parts := p.GetParts(); len(parts) > 0 && parts[0].GetShard() < uint64(len(r.routes.owners)) {
-			if c.numbered {
-				c.number.finish()
-			}
-			c.numbered = false
-			c.history.mayHaveEffect = false
-			c.shard = shardmap.ShardID(parts[0].GetShard())
-			if key := firstKey(c.Request); key != nil {
-				r.homes.Note(key, c.shard, now)
-			}
-		}
-	case actionFollowMove:
-		if shard, ok := movedShard(c, p); ok {
-			r.routes.recordMove(shard, c.attempt.group, raft.GroupID(p.GetGroup()))
-		}
-	case actionRenumber:
-		if c.numbered {
-			r.sessions.handleRefusal(now, c.attempt.group, c.number.session, p.GetClockMs())
-		}
-	}
-}
-
-// isReachable is false for a node whose connection failed and has not been made again. The router checks that before it
-// follows a redirect, because a follower names a dead leader until it notices the failure.
-func (r *Router) isReachable(c *Call, addr string) bool {
-	l := r.links[addr]
-	return l == nil || l == c.attempt.link || l.state != linkIdle || l.delay == 0
 }
 
 // MapChanged takes a new shard map. It ignores an old one.

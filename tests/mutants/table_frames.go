@@ -205,7 +205,7 @@ func spreadMutants() []*mutant {
 		{
 			name:    "any-refusal-counts-as-recorded",
 			breaks:  `an answer says "no effect" only if no attempt had one`,
-			changes: in("internal/routing/router.go", "flotillav1.Code_INVALID && p.GetReplayed():", "flotillav1.Code_INVALID:"),
+			changes: in("internal/routing/response.go", "flotillav1.Code_INVALID && p.GetReplayed():", "flotillav1.Code_INVALID:"),
 			killers: by(routing, "TestARefusedSpreadRequestHasNoEffect"),
 		},
 		{

@@ -76,7 +76,7 @@ func (r *knownAddrs) record(liveAddrs []string) (added bool) {
 	return added
 }
 
-// formerAddrs returns all addresses in the knownAddrs, including those still in use. The knownAddrs lacks nodes that failed
+// formerAddrs returns all known addresses, including those still in use. It lacks nodes that failed
 // before this one joined, and the shard map lists no etcd ports. So if m and liveAddrs are given, the method also guesses
 // an address for each node that is down: its host, with the port of this node, which is first in liveAddrs.
 func (r *knownAddrs) formerAddrs(liveAddrs []string, m *shardmap.Map) []string {

@@ -30,8 +30,8 @@ type smallNode struct {
 	server *Server
 	gate   *admit.Gate
 	pool   atomic.Pointer[pool]
-	// hasOldLeader makes the backend ignore Request.ReplyBytes for reads, like a leader of an earlier release.
-	hasOldLeader atomic.Bool
+	// ignoresReplyBytes makes the backend ignore Request.ReplyBytes for reads, as a group does for a frame.
+	ignoresReplyBytes atomic.Bool
 	// deliveredBytes counts the bytes of all responses.
 	deliveredBytes atomic.Int64
 	// lastOwner is Request.Owner of the latest request: the admit.Tag of its connection.
@@ -79,7 +79,7 @@ func (n *smallNode) Submit(req *flotillav1.Request, done func(*flotillav1.Respon
 	}
 	n.model.Submit(req, func(resp *flotillav1.Response, err error) {
 		switch size := uint64(resp.SizeVT()); {
-		case n.hasOldLeader.Load() || req.ReplyBytes == 0 || isWrite:
+		case n.ignoresReplyBytes.Load() || req.ReplyBytes == 0 || isWrite:
 		case n.gate.ByTag(admit.Tag(req.Owner)).Gone():
 			resp = &flotillav1.Response{Code: flotillav1.Code_BUSY}
 		case size > req.ReplyBytes:
@@ -196,9 +196,9 @@ func TestADeepPipelineSlowsDownOnAFullNode(t *testing.T) {
 // TestADroppedReadKeepsItsPlace drops the response to a read for lack of memory. The write behind the read must not
 // overtake it, and must hold no reservation while it waits.
 func TestADroppedReadKeepsItsPlace(t *testing.T) {
-	for _, oldLeader := range []bool{false, true} {
+	for _, ignoresLimit := range []bool{false, true} {
 		runOnSmallNode(t, func(t *testing.T, n *smallNode) {
-			n.hasOldLeader.Store(oldLeader)
+			n.ignoresReplyBytes.Store(ignoresLimit)
 			c := n.dial()
 			c.expect("+OK\r\n", "SET", "k", kib(1000))
 			release := n.holdAnswers()
@@ -242,9 +242,9 @@ func TestACrowdOfReadsAsksBeforeItGetsTheValues(t *testing.T) {
 // TestAStepWaitsForRoom checks that a command with several steps (see steps.go), here KEYS, waits for the memory of a
 // large response.
 func TestAStepWaitsForRoom(t *testing.T) {
-	for _, oldLeader := range []bool{false, true} {
+	for _, ignoresLimit := range []bool{false, true} {
 		runOnSmallNode(t, func(t *testing.T, n *smallNode) {
-			n.hasOldLeader.Store(oldLeader)
+			n.ignoresReplyBytes.Store(ignoresLimit)
 			c := n.dial()
 			for i := range 10 {
 				c.expect("+OK\r\n", "SET", fmt.Sprint("{k}", i, kib(50)), "v")
@@ -503,7 +503,7 @@ func TestPipelinesWhileMemoryComesAndGoes(t *testing.T) {
 	t.Log("seed", seed)
 	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		random := rand.New(rand.NewPCG(seed, 0))
-		n.hasOldLeader.Store(seed%2 == 0)
+		n.ignoresReplyBytes.Store(seed%2 == 0)
 		var running sync.WaitGroup
 		defer running.Wait()
 		for client := range 4 {

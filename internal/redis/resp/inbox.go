@@ -27,8 +27,14 @@ type message struct {
 	inboxCount atomic.Int32
 }
 
-// inbox queues the messages for a client. Messages may overtake incomplete replies, but not an announced reply: one
-// that pipe.makeBarrier has marked, such as the confirmation of a subscription. The pipe's lock guards the inbox.
+// inbox queues the pushed messages for one client, such as those of channels. The pipe's lock guards it.
+//
+// Order: a message may overtake replies, or one slow command would hold up all messages. But a client must get the
+// confirmation of a subscription before its first message, and a cached value before its invalidation. Such a reply is a
+// barrier; see pipe.makeBarrier. A message waits until the writer has taken all earlier barriers.
+//
+// Memory: a publisher never waits for a subscriber, so a client that reads too slowly is disconnected, as in Redis.
+// Unlike in Redis, all inboxes of a node also share a budget.
 type inbox struct {
 	pool     *pool
 	owner    *admit.Owner
@@ -46,10 +52,10 @@ type inbox struct {
 	barriersTaken uint64
 }
 
-// waitingMessage is a queued message. barriersBefore is the number of announced replies that must be written first, so
-// the message waits until inbox.barriersTaken has reached that number.
+// waitingMessage is a queued message.
 type waitingMessage struct {
 	*message
+	// barriersBefore is the value of inbox.barriers when the message arrived.
 	barriersBefore uint64
 }
 
@@ -60,13 +66,12 @@ func (in *inbox) add(msg *message) bool {
 		return true
 	}
 	size := len(msg.bytes) + messageBytes
-	// All inboxes share a memory budget. One inbox may hold as much as is left of that budget, so the clients with the
-	// fullest inboxes are disconnected first. Once the budget is used up, the limit falls slowly, so that one huge
-	// message does not disconnect the subscribers of other channels.
-	budgetLeft := in.pool.share() - int(in.pool.messages.Load())
-	limit := min(inboxBytesMax, max(budgetLeft, (budgetLeft+in.pool.share())/32, in.owner.Allowance()))
-	// If the inboxes hold more than twice their budget, refuse a large new message even for an empty inbox.
-	isFlood := budgetLeft < -in.pool.share() && size > limit && msg.inboxCount.Load() == 0
+	budget := in.pool.share()
+	budgetLeft := budget - int(in.pool.messages.Load())
+	limit := in.limit(budget, budgetLeft)
+	// An empty inbox takes one message of any size. That must end somewhere: at twice the budget, for a large message that
+	// no other inbox holds yet.
+	isFlood := budgetLeft < -budget && size > limit && msg.inboxCount.Load() == 0
 	in.overflowed = isFlood || in.tooSlow(in.bytes+size, limit, time.Now())
 	if in.overflowed {
 		return false
@@ -78,6 +83,16 @@ func (in *inbox) add(msg *message) bool {
 	}
 	in.messages = append(in.messages, waitingMessage{msg, in.barriers})
 	return true
+}
+
+// limit returns how many bytes the inbox may hold. budgetLeft is negative if all inboxes together exceed their budget.
+//
+// An inbox may hold as much as is left of the budget, so the fullest inboxes overflow first. With that rule alone, one
+// huge message would use up the budget, and disconnect the subscribers of all other channels. So the limit stays at about
+// 1/32 of the budget when nothing is left, and reaches the connection's allowance only at twice the budget.
+func (in *inbox) limit(budget, budgetLeft int) int {
+	leftOfTwiceTheBudget := budgetLeft + budget
+	return min(inboxBytesMax, max(budgetLeft, leftOfTwiceTheBudget/32, in.owner.Allowance()))
 }
 
 // tooSlow reports whether the inbox would exceed its limits if it grew to the given size. An empty inbox accepts one
