@@ -80,6 +80,7 @@ type fakeItem struct {
 type fakeNode struct {
 	flotillav1.UnimplementedKVServer
 	flotillav1.UnimplementedClusterServer
+	flotillav1.UnimplementedTunnelsServer
 	cluster *fakeCluster
 	id      uint64
 	addr    string
@@ -108,6 +109,7 @@ func newFakeCluster(t *testing.T, n int) *fakeCluster {
 		node := &fakeNode{cluster: f, id: uint64(i + 1), addr: listener.Addr().String(), server: newFakeServer()}
 		flotillav1.RegisterKVServer(node.server, node)
 		flotillav1.RegisterClusterServer(node.server, node)
+		flotillav1.RegisterTunnelsServer(node.server, node)
 		f.nodes = append(f.nodes, node)
 		stopped := make(chan struct{})
 		go func() {
@@ -187,6 +189,13 @@ func (f *fakeCluster) wireMap() *flotillav1.ShardMap {
 		m.Nodes = append(m.Nodes, &flotillav1.Node{Id: n.id, State: "up", Addr: n.addr})
 	}
 	return m
+}
+
+// Identify implements the Tunnels service.
+func (n *fakeNode) Identify(context.Context, *flotillav1.IdentifyRequest) (*flotillav1.NodeIdentity, error) {
+	n.cluster.mu.Lock()
+	defer n.cluster.mu.Unlock()
+	return &flotillav1.NodeIdentity{ClusterId: n.cluster.clusterID, Node: n.id}, nil
 }
 
 // GetMap implements the Cluster service.
