@@ -101,15 +101,6 @@ const (
 	Level9 = 9
 )
 
-// ReverseScanRefusal is the message with which clients and nodes refuse a scan in descending order below Level6. Nodes
-// of earlier releases ignore the direction, so they would return the lowest keys instead of the highest.
-const ReverseScanRefusal = "a scan in reverse needs feature level 6: upgrade all nodes, and then run flotilla upgrade finish"
-
-// CheckedCommandRefusal is the message with which clients and nodes refuse must_succeed, reply_digest and dry_run below
-// Level6. Nodes of earlier releases ignore these fields, so they would keep changes that have to be undone.
-const CheckedCommandRefusal = "collections in Update, and commands with must_succeed, reply_digest or dry_run, need feature level 6: " +
-	"upgrade all nodes, and then run flotilla upgrade finish"
-
 const (
 	// Highest is the level of this release.
 	Highest = highest

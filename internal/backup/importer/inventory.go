@@ -209,7 +209,6 @@ func (v *inventory) checkCommand(c *aof.Command) (*flotillav1.Run, error) {
 // hold, for example because it has an option of a later Redis.
 func tryCommand(run *flotillav1.Run) string {
 	space := keyspace.New(keyspace.EmptySource{}, 1)
-	space.AllowLargeStrings()
 	space.Select(int(run.Database))
 	env := &commands.Env{Space: space, Random: rand.New(rand.NewPCG(0, 0)), Replays: true}
 	r := commands.Run(env, run.Args)

@@ -1,9 +1,6 @@
 package storedtext
 
-import (
-	"regexp"
-	"strings"
-)
+import "strings"
 
 // IsDenied reports whether a request was refused for lack of rights.
 func IsDenied(message string) bool { return strings.HasPrefix(message, "NOPERM ") }
@@ -16,27 +13,6 @@ func IsDamaged(message string) bool { return strings.HasPrefix(message, "data is
 
 // IsTimedOut reports whether a request's time has run out at the node.
 func IsTimedOut(message string) bool { return message == "no answer in time" }
-
-const (
-	notInitialised = "there is no cluster yet: run flotilla init at one node"
-	notJoined      = "this node belongs to no cluster yet"
-)
-
-// IsNotInitialised reports whether a node says that there is no cluster yet.
-func IsNotInitialised(message string) bool { return strings.HasPrefix(message, notInitialised) }
-
-// IsNotJoined reports whether a node says that it has no cluster, although one may exist.
-func IsNotJoined(message string) bool { return strings.HasPrefix(message, notJoined) }
-
-// IsNodeRemoved reports whether a registration was refused because the node was removed.
-func IsNodeRemoved(message string) bool {
-	return strings.HasPrefix(message, "this node was removed from the cluster")
-}
-
-var shardNotLost = regexp.MustCompile(`^shard \d+ is not known to be lost`)
-
-// IsShardNotLost reports whether an order to remake a shard was refused because the shard is not lost.
-func IsShardNotLost(message string) bool { return shardNotLost.MatchString(message) }
 
 // LacksSetting reports whether a node has refused a setting because its release does not know it.
 func LacksSetting(message, name string) bool {

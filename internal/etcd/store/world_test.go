@@ -47,7 +47,6 @@ func (w *world) Load(name []byte) (keyspace.Stored, bool, error) {
 func (w *world) env() *commands.Env {
 	if w.batch == nil {
 		w.batch = &commands.Env{Space: keyspace.New(w, w.now), Random: w.random, LeadsSince: w.leaderSinceMs}
-		w.batch.Space.AllowLargeStrings()
 		w.batch.Space.DrawIDs(w.random.Uint64)
 	}
 	return w.batch

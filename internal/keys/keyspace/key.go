@@ -329,7 +329,7 @@ func (k *Key) CopyTo(dst *Key) {
 func (k *Key) isOwned() bool {
 	s := k.space
 	number, isMark := ownership.OfMark(k.name, k.expires)
-	if !isMark || !s.expectsOwnedKeys {
+	if !isMark {
 		return false
 	}
 	// The reservation may be in any shard, and a confined program must not read it.

@@ -26,7 +26,7 @@ type parts struct {
 // divide stores a large key or value in separate pages. It returns nil if the value is small, if it exceeds
 // dividedBytesMax, or if such pages are not allowed.
 func (p *pages) divide(value []byte) *parts {
-	if !p.owner.space.allowsLargeStrings || p.id == 0 || !largestring.NeedsPages(len(value)) || len(value) > dividedBytesMax {
+	if p.id == 0 || !largestring.NeedsPages(len(value)) || len(value) > dividedBytesMax {
 		return nil
 	}
 	s := &parts{pages: p, size: len(value)}

@@ -78,14 +78,10 @@ type Space struct {
 
 	cost
 	allowance
-	// These options are set by LiftLimits, ExpectScattered and AllowLargeStrings.
+	// These options are set by LiftLimits and ExpectScattered.
 	unlimited             bool
 	expectsScatteredReads bool
 
-	// expectsOwnedKeys is set by ExpectOwnedKeys.
-	expectsOwnedKeys bool
-
-	allowsLargeStrings bool
 	// newStringIDs holds the IDs of large strings that were created in this space. The source has none of their pages,
 	// so it is not asked for them.
 	newStringIDs map[uint64]bool
@@ -159,10 +155,6 @@ func (s *Space) TornName() []byte { return s.tornKey.name }
 func (s *Space) Stopped() bool {
 	return s.err != nil || s.Torn() || s.TooMuch() || s.Short() || s.unlistedPrefix != nil || s.denial != nil
 }
-
-// ExpectOwnedKeys makes Key.CopyTo recognize the marks of owners; see package ownership. Below feature level 6, such a
-// time is an ordinary expiry.
-func (s *Space) ExpectOwnedKeys() { s.expectsOwnedKeys = true }
 
 // Select sets the database in which Key looks up names. The default is 0.
 func (s *Space) Select(db int) { s.db = db }

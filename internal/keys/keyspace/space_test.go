@@ -32,11 +32,7 @@ func (c *fakeStore) Load(name []byte) (Stored, bool, error) {
 }
 
 // space returns a new Space that reads from the store.
-func (c *fakeStore) space() *Space {
-	s := New(c, c.now)
-	s.AllowLargeStrings()
-	return s
-}
+func (c *fakeStore) space() *Space { return New(c, c.now) }
 
 func (c *fakeStore) liveRecord(name string) Stored {
 	s := c.stored[name]

@@ -171,7 +171,7 @@ func (k *Key) InPages() bool { return k.pagesID != 0 && k.kind == KindString }
 
 // mayBeLarge reports whether a string of that size gets pages.
 func (k *Key) mayBeLarge(size int) bool {
-	return k.space.allowsLargeStrings && largestring.NeedsPages(size) && k.canHavePages()
+	return largestring.NeedsPages(size) && k.canHavePages()
 }
 
 // makeLargeString sets the key to a large string with the given value. The key must be a string or absent.
@@ -194,13 +194,9 @@ func (k *Key) makeLargeString(value []byte) *largeString {
 	return t
 }
 
-// AllowLargeStrings enables pages for large strings and large elements of collections. The group that stores them must
-// have at least feature level 3.
-func (s *Space) AllowLargeStrings() { s.allowsLargeStrings = true }
-
 // BytesMax returns the maximum length of a string that this key can hold.
 func (k *Key) BytesMax() int {
-	if k.space.allowsLargeStrings && k.canHavePages() {
+	if k.canHavePages() {
 		return limits.StringBytesMax
 	}
 	return limits.ValueBytesMax

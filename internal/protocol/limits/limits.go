@@ -1,10 +1,6 @@
 package limits
 
-import (
-	"time"
-
-	"github.com/flotilla-kv/flotilla/internal/protocol"
-)
+import "time"
 
 // Limits of keys and values.
 const (
@@ -41,15 +37,6 @@ const (
 // handles 2 MiB/s.
 func ExtraTime(bytes int) time.Duration { return time.Duration(bytes>>20) * 500 * time.Millisecond }
 
-// ReplyBytesMaxAt returns the limit of the replies to Redis commands that write, in a group of the given feature level. The
-// replies are recorded, and below level 3 they must fit into one log entry when their shard moves.
-func ReplyBytesMaxAt(level uint32) int {
-	if level < protocol.Level3 {
-		return EntryResultBytesMax
-	}
-	return ProgramResultBytesMax
-}
-
 // Limits of a request into which the client merges the operations of a Batch.
 const (
 	MergedOpsMax = 128
@@ -69,14 +56,6 @@ const (
 	CommandBytesMax = 272 << 20
 	PieceBytes      = 2 << 20
 )
-
-// CommandBytesMaxAt returns how many bytes a command may have in a group of a feature level.
-func CommandBytesMaxAt(level uint32) int {
-	if level < protocol.Level3 {
-		return EntryBytesMax
-	}
-	return CommandBytesMax
-}
 
 // Limits of an entry in the log of a group.
 const (

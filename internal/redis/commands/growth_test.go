@@ -17,7 +17,6 @@ import (
 // runProgram runs commands as a transaction does, and stores their changes. It returns the replies, and the space.
 func (l *localDB) runProgram(lines ...string) (replies []reply.Reply, space *keyspace.Space) {
 	space = keyspace.New(l, l.time())
-	space.AllowLargeStrings()
 	env := &Env{Space: space, Random: l.random}
 	for _, line := range lines {
 		replies = append(replies, Run(env, bytes.Fields([]byte(line))))

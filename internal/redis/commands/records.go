@@ -18,7 +18,6 @@ func ToRecords(name []byte, v rdb.Value, expires, now int64) ([]keyspace.Change,
 		return nil, nil
 	}
 	space := keyspace.New(keyspace.EmptySource{}, now)
-	space.AllowLargeStrings()
 	space.LiftLimits()
 	k := space.Stored(name)
 	switch {

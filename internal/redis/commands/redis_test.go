@@ -71,7 +71,6 @@ func (l *localDB) do(args ...string) string {
 	l.usedKeys, l.hasListedKeys = nil, false
 	space := keyspace.New(l, l.time())
 	space.Select(l.db)
-	space.AllowLargeStrings()
 	env := &Env{Space: space, Random: l.random}
 	r := Run(env, bytes)
 	changes, _ := space.Take()

@@ -11,7 +11,6 @@ import (
 // is the stored name. The key must not be a virtual etcd. A hash whose fields have all expired counts as absent.
 func ReadValue(source keyspace.Source, name []byte, now int64) (v rdb.Value, exists bool, err error) {
 	space := keyspace.New(source, now)
-	space.AllowLargeStrings()
 	space.LiftLimits()
 	k := space.Stored(name)
 	exists = k.Exists()

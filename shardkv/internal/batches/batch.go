@@ -201,8 +201,6 @@ func (b *Batch) prepare(env *Env, keys Keys) {
 	env.Level = keys.Level()
 	env.LeadsSince = b.FirstBatchAt
 	env.Replays = b.IsImport
-	env.Space.AllowLargeStrings()
-	env.Space.ExpectOwnedKeys()
 	// The transactions of the Go client use few elements, which may be anywhere in a large collection.
 	areAllChecked := !slices.ContainsFunc(b.Programs, func(p *Program) bool { return !p.HasCheckedCommands })
 	if b.IsImport || areAllChecked {

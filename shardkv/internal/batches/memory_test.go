@@ -32,7 +32,6 @@ func (x records) run(t *testing.T, work int, lines ...string) *Program {
 	interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
 	env := interpreter.NewEnv(x, 1, new(admit.Claim))
 	env.Level = protocol.Highest
-	env.Space.AllowLargeStrings()
 	env.Space.Work(work)
 	if !interpreter.Run(p, env) {
 		t.Fatalf("the program %.50q did not finish", lines)

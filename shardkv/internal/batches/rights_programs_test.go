@@ -50,7 +50,6 @@ var keyRecipes = []struct{ letter, commands string }{
 func envOf(source keyspace.Source, now int64, seed uint64) *commands.Env {
 	env := &commands.Env{Space: keyspace.New(source, now), Random: rand.New(rand.NewPCG(seed, 1)), Level: protocol.Highest}
 	env.Space.DrawIDs(env.Random.Uint64)
-	env.Space.AllowLargeStrings()
 	return env
 }
 

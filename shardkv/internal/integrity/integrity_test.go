@@ -67,7 +67,6 @@ func newWorld(t *testing.T) *world { return newClosedWorld(t, nil) }
 func newClosedWorld(t *testing.T, closing *machine.Close) *world {
 	t.Cleanup(keyspace.SmallPages(64, 96))
 	space := keyspace.New(emptySource{}, 1000 /* now */)
-	space.AllowLargeStrings()
 	space.DrawIDs(func() uint64 { return 1 << 63 })
 	fill(space)
 	write := new(machine.Write)

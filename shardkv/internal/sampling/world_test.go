@@ -164,7 +164,6 @@ func (emptySource) Load([]byte) (keyspace.Stored, bool, error) { return keyspace
 // build stores what a function makes of a new key.
 func (w *world) build(db int, name string, fill func(*keyspace.Space, *keyspace.Key)) {
 	space := keyspace.New(emptySource{}, 1000 /* now */)
-	space.AllowLargeStrings()
 	space.LiftLimits()
 	space.DrawIDs(func() uint64 { return 7 })
 	k := space.KeyIn(db, []byte(name))
