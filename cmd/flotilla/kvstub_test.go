@@ -10,6 +10,9 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
+	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
@@ -57,6 +60,7 @@ func (s *kvStub) WatchMap(_ *flotillav1.WatchMapRequest, stream grpc.ServerStrea
 	err := stream.Send(&flotillav1.ShardMap{
 		ClusterId: "stub",
 		Revision:  1,
+		Level:     protocol.Serving,
 		Shards:    []*flotillav1.Assignment{{Group: 2, Generation: 1}},
 		Groups:    []*flotillav1.Group{{Id: 2, Members: []*flotillav1.GroupMember{{ReplicaId: 1, NodeId: 1}}}},
 		Nodes:     []*flotillav1.Node{{Id: 1, State: "up", Addr: s.addr}},
@@ -81,9 +85,14 @@ func (s *kvStub) Batch(stream grpc.BidiStreamingServer[flotillav1.BatchRequest, 
 		s.mu.Lock()
 		for _, q := range m.GetRequests() {
 			p := &flotillav1.Response{Id: q.GetId(), Compared: true, Code: s.code}
-			for _, op := range q.GetOps() {
-				if s.code == flotillav1.Code_OK {
-					p.Results = append(p.Results, s.do(op))
+			if s.code == flotillav1.Code_OK {
+				p.Results = s.doAll(q.GetOps())
+				for _, command := range frame.Commands(q.GetFrame()) {
+					var ops []*flotillav1.Op
+					if !command.IsSkipped() {
+						ops, _ = wire.AppendOps(nil, command)
+					}
+					p.Frame = wire.AppendAnswer(p.Frame, s.doAll(ops))
 				}
 			}
 			response.Responses = append(response.Responses, p)
@@ -93,6 +102,13 @@ func (s *kvStub) Batch(stream grpc.BidiStreamingServer[flotillav1.BatchRequest, 
 			return err
 		}
 	}
+}
+
+func (s *kvStub) doAll(ops []*flotillav1.Op) (results []*flotillav1.Result) {
+	for _, op := range ops {
+		results = append(results, s.do(op))
+	}
+	return results
 }
 
 func (s *kvStub) do(op *flotillav1.Op) *flotillav1.Result {
