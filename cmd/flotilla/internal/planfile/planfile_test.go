@@ -146,6 +146,7 @@ func TestNoRowIsMisreadSilently(t *testing.T) {
 		"note,shard,to\na,0,3\nnote,to,shard\nb,3,1":     "line 3",
 		"Group 3 shard 7\n1,3":                           "line 1",
 		"shard,group,note,to\n1,4,3\n2,4,x,3":            "line 2: it lacks a cell",
+		"shard,from,to\n7,2,#N/A\n1,2,3":                 `line 2: group "#N/A"`,
 		"Gruppe und Teil\n3,1":                           "line 1",
 		"note,shard,to\na,1,2\nb,2,3\nTotal,3,5":         "a row of sums",
 		"shard,group,group2\n0,2,3":                      "may be a group",

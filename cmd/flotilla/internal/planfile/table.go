@@ -117,11 +117,12 @@ func (b *builder) readRows(t *table, lines []string) error {
 			return err
 		}
 		number, _ := r.FieldPos(0)
-		isQuoted := func(cell int) bool {
+		isLiteral := func(cell int) bool {
 			line, column := r.FieldPos(cell)
-			return strings.HasPrefix(rows[line-1][column-1:], `"`)
+			before, text := rows[line-1][:column-1], rows[line-1][column-1:]
+			return strings.HasPrefix(text, `"`) || (strings.HasPrefix(text, "#") && !strings.HasSuffix(before, " "))
 		}
-		shards, group, err := t.readRow(trimAll(cells), isQuoted)
+		shards, group, err := t.readRow(trimAll(cells), isLiteral)
 		if err != nil {
 			return fmt.Errorf("line %d: %w", number, err)
 		}
@@ -134,8 +135,8 @@ func (b *builder) readRows(t *table, lines []string) error {
 }
 
 // readRow returns the shards and the group of a row. Both are empty if the row assigns nothing.
-func (t *table) readRow(cells []string, isQuoted func(cell int) bool) (shards, group string, err error) {
-	cells, err = t.withoutComment(cells, isQuoted)
+func (t *table) readRow(cells []string, isLiteral func(cell int) bool) (shards, group string, err error) {
+	cells, err = t.withoutComment(cells, isLiteral)
 	switch width := len(t.names); {
 	case err != nil, strings.Join(cells, "") == "":
 		return "", "", err
@@ -161,12 +162,12 @@ func (t *table) readRow(cells []string, isQuoted func(cell int) bool) (shards, g
 }
 
 // withoutComment removes the comment at the end of a row. It refuses one that may be text, with the new group in a later
-// cell.
-func (t *table) withoutComment(cells []string, isQuoted func(cell int) bool) ([]string, error) {
+// cell. A literal cell has no comment: it is quoted, or its # follows a separator without a space, as in "7,#N/A".
+func (t *table) withoutComment(cells []string, isLiteral func(cell int) bool) ([]string, error) {
 	for i, cell := range cells {
 		rest, hasComment := cutComment(cell)
 		switch {
-		case !hasComment || isQuoted(i):
+		case !hasComment || isLiteral(i):
 		case i < t.lastWithGroup() && i != max(t.shard, t.group) && slices.ContainsFunc(cells[i+1:], mayBeGroup):
 			return nil, commentOrCell(cell)
 		case rest == "" && t.separator == ' ':
