@@ -14,10 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/backup"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // keepExisting selects all keys, as --keep-existing alone does.
@@ -271,39 +269,6 @@ func TestAStandbyThatStartsDuringALiveRestoreGetsAllPages(t *testing.T) {
 		standby.mustRun("take-over " + location)
 		c.noError(checkStagedList(standby.listItems("list")))
 		standby.expectNoOrphanedPages()
-	})
-}
-
-// clusterAtLevel6 is a cluster whose upgrade seems unfinished.
-type clusterAtLevel6 struct{ backup.Cluster }
-
-func (c clusterAtLevel6) Map(ctx context.Context) (*shardmap.Map, error) {
-	m, err := c.Cluster.Map(ctx)
-	if err == nil {
-		m.Level = protocol.Level6
-	}
-	return m, err
-}
-
-func TestALiveRestoreBeforeLevel7(t *testing.T) {
-	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Bootstrap(1, smallShape)
-		dir := t.TempDir()
-		c.writeStagedList("list")
-		c.mustRun("backup create "+dir, "del list")
-		c.noError(c.withBackup(dir, func(b *backup.RebuiltCluster, target backup.Cluster) error {
-			target = hookedCluster{Cluster: clusterAtLevel6{target}, afterCall: func(request any) {
-				if _, isInsert := request.(*flotillav1.InsertKeysRequest); isInsert {
-					t.Error("the restore inserts keys at level 6")
-				}
-			}}
-			if _, err := b.LoadKeys(t.Context(), keepExisting, target, nil); !strings.Contains(fmt.Sprint(err), "upgrade finish") {
-				t.Errorf("--keep-existing returned %v, want a refusal for the level", err)
-			}
-			_, err := b.LoadKeys(t.Context(), backup.LiveRestore{}, target, nil)
-			return err
-		}))
-		c.noError(checkStagedList(c.listItems("list")))
 	})
 }
 

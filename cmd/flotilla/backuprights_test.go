@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
 )
 
-// The users that release 0.7.0 recommended.
+// These users lack the optional rights to list and set users.
 const (
 	setOldBackupUser  = "user set backup on %R~* +flotilla|backup +flotilla|status"
 	setOldRestoreUser = "user set restore on ~* +flotilla|restore +flotilla|backup +flotilla|status"
@@ -28,22 +28,6 @@ func TestOptionalCallsAreNotRecordedAsNeeds(t *testing.T) {
 		job.mustRun("backup restore --keep-existing " + own)
 		s.recent.mustRun(setOldBackupUser, setOldRestoreUser+" -flotilla|status")
 		s.recent.expect("access enforce", exitOK, "; 0 would be refused")
-	})
-}
-
-// TestEnforcingToleratesOptionalRightsOfBackups lists the users with the certificate of a backup. That leaves the same
-// record as a backup does at a node of release 0.7.0.
-func TestEnforcingToleratesOptionalRightsOfBackups(t *testing.T) {
-	withSuccession(t, false /* isEncrypted */, func(s *succession) {
-		s.recent.mustRun("user set ops on ~* &* +@all")
-		s.as(s.recent, "backup").mustRun("backup create "+s.location, "user list")
-		s.as(s.recent, "audit").mustRun("user list")
-		s.recent.expect("access enforce", exitFailed, "because 2 clients")
-		s.recent.mustRun("user set backup on", "user set audit on +flotilla|status")
-		s.recent.expect("access enforce", exitFailed, "because 2 clients")
-		s.recent.mustRun(setOldBackupUser)
-		s.recent.expect("access enforce", exitFailed, "because 1 client ")
-		s.recent.mustRun("user set audit +acl|list", "access enforce")
 	})
 }
 

@@ -6,11 +6,6 @@ import (
 	"strings"
 	"testing"
 
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/test/bufconn"
-
-	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/embedded"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
@@ -45,27 +40,5 @@ func TestTheDefaultTimeoutAllowsForASlowLink(t *testing.T) {
 		c.Net.SetRateLimit(c.Nodes[0].Host, embedded.ClientHost, 75_000)
 		c.mustRun("get key")
 		c.expect("get key --timeout 2s", exitFailed, "")
-	})
-}
-
-// TestCallEachNodeCallsAllMembersAndNobodyElse makes the nodes' advertised addresses lead to a server that does not say
-// which cluster it belongs to. The calls must reach the members through the forwarded port instead.
-func TestCallEachNodeCallsAllMembersAndNobodyElse(t *testing.T) {
-	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Bootstrap(3, smallShape)
-		foreignServer, port := grpc.NewServer(), bufconn.Listen(1<<16)
-		go foreignServer.Serve(port)
-		defer foreignServer.Stop()
-		dial := c.ForwardingDialer(0, func(ctx context.Context, _ string) (net.Conn, error) { return port.DialContext(ctx) })
-		askedNodes := make(map[uint64]bool)
-		operator := &admin.Client{Server: nodetest.ForwardedAddr, Dial: admin.DialFunc(dial)}
-		_, _, err := operator.CallEachNode(t.Context(), func(ctx context.Context, conn grpc.ClientConnInterface) error {
-			identity, _ := flotillav1.NewTunnelsClient(conn).Identify(ctx, new(flotillav1.IdentifyRequest))
-			askedNodes[identity.GetNode()] = true
-			return admin.ErrUnknownCall
-		})
-		if err != nil || len(askedNodes) != 3 || askedNodes[0] {
-			t.Errorf("asked the nodes %v, want the three members: %v", askedNodes, err)
-		}
 	})
 }

@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
@@ -17,7 +15,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/node"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // initServer records the timeout that Init receives.
@@ -32,11 +29,11 @@ func (f *initServer) Init(ctx context.Context, _ *flotillav1.InitRequest) (*flot
 	return &flotillav1.InitResponse{ClusterId: "c"}, nil
 }
 
-// earlierCluster creates a cluster with feature level 7.
+// earlierCluster creates a cluster with the feature level of the last release.
 type earlierCluster struct{ initServer }
 
 func (*earlierCluster) GetStatus(context.Context, *flotillav1.GetStatusRequest) (*flotillav1.ClusterStatus, error) {
-	return &flotillav1.ClusterStatus{ClusterId: "c", ConfigNum: 1, Level: protocol.Level7}, nil
+	return &flotillav1.ClusterStatus{ClusterId: "c", ConfigNum: 1, Level: protocol.Serving}, nil
 }
 
 func TestInitNamesALowerLevel(t *testing.T) {
@@ -46,7 +43,7 @@ func TestInitNamesALowerLevel(t *testing.T) {
 		defer server.Stop()
 		flotillav1.RegisterClusterServer(server, new(earlierCluster))
 		go server.Serve(listener)
-		want := fmt.Sprintf("has feature level 7, although this release supports level %d", protocol.Highest)
+		want := fmt.Sprintf("has feature level %d, although this release supports level %d", protocol.Serving, protocol.Highest)
 		for _, wait := range []string{"--wait=false", "--wait"} {
 			if code, _, stderr := runCommand(t, "init", wait, "--server", listener.Addr().String()); code != exitOK || !strings.Contains(stderr, want) {
 				t.Errorf("init %s exits with %d and prints %q, want success and %q", wait, code, stderr, want)
@@ -95,21 +92,6 @@ func TestInitWaitsUntilTheTimeIsUp(t *testing.T) {
 	})
 }
 
-func TestInitWarnsOfNineReplicas(t *testing.T) {
-	inVirtualTime(t, func(t *testing.T) {
-		listener := loopback.Listen(t, loopback.AnyPort)
-		server := grpc.NewServer()
-		flotillav1.RegisterClusterServer(server, new(earlierCluster))
-		go server.Serve(listener)
-		defer server.Stop()
-		for replicas, wantWarning := range map[string]bool{"7": false, "9": true} {
-			code, out, stderr := runCommand(t, "init", "--server", listener.Addr().String(), "--replicas", replicas)
-			if code != exitOK || out != "cluster c\n" || strings.Contains(stderr, "settings set replicas 7") != wantWarning {
-				t.Errorf("%s replicas: exit %d: %s%s; want success, with a warning: %v", replicas, code, out, stderr, wantWarning)
-			}
-		}
-	})
-}
 
 // namedServer is a cluster that exists and serves.
 type namedServer struct {
@@ -133,7 +115,6 @@ func TestInitChecksTheClusterName(t *testing.T) {
 			{"prod", "--wait", exitOK, ""},
 			{"test", "--wait --cluster-name prod", exitFailed, `belongs to the cluster "test", but --cluster-name is "prod"`},
 			{"", "--wait --cluster-name prod", exitOK, advice},
-			{"", "--cluster-name prod", exitOK, advice}, // A node of an earlier release ignores the name.
 			{"", "--cluster-name prod,test", exitUsage, "want up to 128 letters"},
 			{"", "--cluster-name None", exitUsage, "reserved"},
 		} {
@@ -150,28 +131,14 @@ func TestInitChecksTheClusterName(t *testing.T) {
 	})
 }
 
-// oldInitServer refuses a request without shards, as releases up to 0.5.0 do.
-type oldInitServer struct {
-	flotillav1.UnimplementedClusterServer
-}
-
-func (oldInitServer) Init(_ context.Context, r *flotillav1.InitRequest) (*flotillav1.InitResponse, error) {
-	if err := shardmap.CheckShards(int(r.Shards)); err != nil {
-		return nil, status.Error(codes.InvalidArgument, err.Error())
-	}
-	return &flotillav1.InitResponse{ClusterId: "c"}, nil
-}
-
 func TestInitChecksTheHash(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		listener := loopback.Listen(t, loopback.AnyPort)
 		server := grpc.NewServer()
-		flotillav1.RegisterClusterServer(server, oldInitServer{})
+		flotillav1.RegisterClusterServer(server, new(initServer))
 		go server.Serve(listener)
 		defer server.Stop()
 		for flags, want := range map[string]string{
-			"--hash slots":                "needs release 0.6.0",
-			"--hash slots --wait":         "needs release 0.6.0",
 			"--hash crc16":                "want xxhash or slots",
 			"--hash slots --shards 32768": "want at most 16384",
 		} {
@@ -212,7 +179,7 @@ func TestInitWarnsOfASpareNodeThatDoesNotJoin(t *testing.T) {
 	})
 }
 
-func TestInitDoesNotBlameTheReleaseForAnotherRefusal(t *testing.T) {
+func TestInitRefusesAnotherNameThanTheNodes(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.startNamed("prod")
 		for _, flags := range []string{"", " --wait"} {

@@ -103,15 +103,6 @@ func TestOneCommandRemakesTheShardsOfALostGroup(t *testing.T) {
 	})
 }
 
-// Below feature level 6, each shard gets an order of its own.
-func TestShardsAreRemadeOneByOne(t *testing.T) {
-	withCluster(t, func(t *testing.T, c testCluster) {
-		lost := c.loseAGroup()
-		c.noError(c.admin().Remake(t.Context(), &flotillav1.RemakePlan{Lost: lost.shards, OneByOne: true}))
-		c.awaitRemoval(lost)
-	})
-}
-
 func TestUsageOfShardRemake(t *testing.T) {
 	for line, want := range map[string]string{
 		"": "missing SHARDS", "1 --all": "only one of", "--group 2 --all": "only one of", "1 --group 2": "only one of",

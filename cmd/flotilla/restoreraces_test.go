@@ -64,16 +64,6 @@ func TestARestoreIsEitherCompletedOrAbandoned(t *testing.T) {
 }
 
 func TestARestoreOfSomeKeysKeepsAWriteAfterItsLastCheck(t *testing.T) {
-	t.Run("inserts", func(t *testing.T) {
-		writeAfterTheLastCheck(t, func(c backup.Cluster) backup.Cluster { return c })
-	})
-	t.Run("loads, at level 6", func(t *testing.T) {
-		writeAfterTheLastCheck(t, func(c backup.Cluster) backup.Cluster { return clusterAtLevel6{c} })
-	})
-}
-
-// writeAfterTheLastCheck races a write against a restore that sees the cluster through the function wrap.
-func writeAfterTheLastCheck(t *testing.T, wrap func(backup.Cluster) backup.Cluster) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		dir := c.createWithBackup()
 		c.mustRun("del old")
@@ -85,7 +75,7 @@ func writeAfterTheLastCheck(t *testing.T, wrap func(backup.Cluster) backup.Clust
 			}
 		}
 		if c.withBackup(dir, func(b *backup.RebuiltCluster, target backup.Cluster) error {
-			_, err := b.LoadKeys(t.Context(), backup.LiveRestore{}, hookedCluster{Cluster: wrap(target), afterCall: write}, nil)
+			_, err := b.LoadKeys(t.Context(), backup.LiveRestore{}, hookedCluster{Cluster: target, afterCall: write}, nil)
 			return err
 		}) == nil {
 			t.Error("the restore succeeded, want an error")

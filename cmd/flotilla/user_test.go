@@ -53,13 +53,3 @@ func TestUserUsageErrors(t *testing.T) {
 		}
 	}
 }
-
-func TestUsersAtAnOldNode(t *testing.T) {
-	oldNode := newKVStub(t)
-	for _, line := range []string{"user list", "user set app on", "user delete app", "access status", "access enforce", "explain access app PING"} {
-		code, _, stderr := runCommand(t, append(strings.Fields(line), "--server", oldNode.addr)...)
-		if code != exitFailed || !strings.Contains(stderr, oldNode.addr+" does not know users") {
-			t.Errorf("%s: exit %d, %q; want a failure because the node does not know users", line, code, stderr)
-		}
-	}
-}

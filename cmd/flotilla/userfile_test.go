@@ -21,12 +21,11 @@ import (
 type usersStub struct {
 	flotillav1.UnimplementedAccessServer
 	flotillav1.UnimplementedClusterServer
-	level   uint32
 	changes atomic.Int64
 }
 
 func (s *usersStub) GetMap(context.Context, *flotillav1.GetMapRequest) (*flotillav1.ShardMap, error) {
-	return &flotillav1.ShardMap{Level: s.level}, nil
+	return &flotillav1.ShardMap{Level: levels.Highest}, nil
 }
 
 func (s *usersStub) GetUsers(context.Context, *flotillav1.GetUsersRequest) (*flotillav1.Users, error) {
@@ -44,17 +43,14 @@ func TestAFileOfUsersIsNotLoadedInPart(t *testing.T) {
 		fmt.Fprintf(&full, "user u%d on\n", i)
 	}
 	for name, test := range map[string]struct {
-		level uint32
 		// lines follow a valid one. refusal is "" if the file must be loaded.
 		lines, refusal string
 	}{
-		"a limit":                  {levels.Level7, "user app max-rate=5\nuser default max-rate=5", ""},
-		"no limit, at level 6":     {levels.Level6, "user app on max-rate=0", ""},
-		"a limit, at level 6":      {levels.Level6, "user app on max-rate=5", "need feature level 7"},
-		"a limit of no known user": {levels.Level7, "user typo max-rate=5", `no user "typo" to limit`},
-		"too many users":           {levels.Level7, full.String(), "allows 10000"},
+		"a limit":                  {"user app max-rate=5\nuser default max-rate=5", ""},
+		"a limit of no known user": {"user typo max-rate=5", `no user "typo" to limit`},
+		"too many users":           {full.String(), "allows 10000"},
 	} {
-		stub, server := &usersStub{level: test.level}, grpc.NewServer()
+		stub, server := new(usersStub), grpc.NewServer()
 		flotillav1.RegisterAccessServer(server, stub)
 		flotillav1.RegisterClusterServer(server, stub)
 		listener, err := net.Listen("tcp", "127.0.0.1:0")

@@ -16,6 +16,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -44,7 +45,7 @@ func TestAnArchiveGoesOn(t *testing.T) {
 				defer stop()
 				var reports []string
 				attempts := 0
-				a := Archive{Cluster: &mapOnly{ClusterID: "c"}, Repository: repo, Interval: 10 * time.Second,
+				a := Archive{Cluster: emptyCluster(), Repository: repo, Interval: 10 * time.Second,
 					Save: func(context.Context, *Record) error {
 						attempts++
 						if slices.Contains(test.failingAttempts, attempts) {
@@ -103,7 +104,7 @@ func TestAnArchiveNeverGivesUp(t *testing.T) {
 
 // downCluster is a cluster whose config group is unavailable for a while.
 type downCluster struct {
-	*mapOnly
+	Cluster
 	availableAt time.Time
 }
 
@@ -111,7 +112,7 @@ func (a *downCluster) Map(ctx context.Context) (*shardmap.Map, error) {
 	if time.Now().Before(a.availableAt) {
 		return nil, errors.New("no node answers")
 	}
-	return a.mapOnly.Map(ctx)
+	return a.Cluster.Map(ctx)
 }
 
 // TestARestartedArchiveWaitsForTheCluster checks that an archive with earlier records waits for an unavailable cluster
@@ -129,7 +130,7 @@ func TestARestartedArchiveWaitsForTheCluster(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 		saved := false
-		a := Archive{Cluster: &downCluster{&mapOnly{ClusterID: "c"}, time.Now().Add(time.Hour)}, Repository: repo, Interval: 10 * time.Second,
+		a := Archive{Cluster: &downCluster{emptyCluster(), time.Now().Add(time.Hour)}, Repository: repo, Interval: 10 * time.Second,
 			Save:      func(context.Context, *Record) error { saved = true; return nil },
 			AfterSave: func(context.Context, *Record) error { stop(); return nil },
 			OnStall:   func(error, time.Duration) {},
@@ -140,41 +141,44 @@ func TestARestartedArchiveWaitsForTheCluster(t *testing.T) {
 	})
 }
 
-// mixedCluster is a cluster whose first node runs release 0.2.0.
-type mixedCluster struct {
+// emptyCluster returns a cluster with one node, and without data groups and users.
+func emptyCluster() *keepLogRecorder {
+	return &keepLogRecorder{mapOnly: &mapOnly{ClusterID: "c", Nodes: []shardmap.Node{{ID: 1}},
+		Groups: []shardmap.Group{{ID: raft.ConfigGroup, Members: []shardmap.Member{{Node: 1}}}}}}
+}
+
+// keepLogRecorder is a cluster that gives empty responses, and records the requests to retain logs.
+type keepLogRecorder struct {
 	*mapOnly
 	// mu guards requests.
 	mu       sync.Mutex
 	requests []*flotillav1.KeepLogRequest
 }
 
-func (m *mixedCluster) Conn(addr string) (grpc.ClientConnInterface, error) {
-	return mixedNode{m, addr}, nil
+func (m *keepLogRecorder) Conn(string) (grpc.ClientConnInterface, error) {
+	return recordingNode{m}, nil
 }
 
-type mixedNode struct {
-	*mixedCluster
-	addr string
+type recordingNode struct {
+	*keepLogRecorder
 }
 
-func (n mixedNode) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.CallOption) (grpc.ClientStream, error) {
+func (n recordingNode) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.CallOption) (grpc.ClientStream, error) {
 	return nil, errors.New("there are no streams")
 }
 
-func (n mixedNode) Invoke(_ context.Context, _ string, q, _ any, _ ...grpc.CallOption) error {
-	if n.addr == "old" {
-		return status.Error(codes.Unimplemented, "unknown method")
-	}
+func (n recordingNode) Invoke(_ context.Context, _ string, q, _ any, _ ...grpc.CallOption) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.requests = append(n.requests, q.(*flotillav1.KeepLogRequest))
+	if q, ok := q.(*flotillav1.KeepLogRequest); ok {
+		n.requests = append(n.requests, q)
+	}
 	return nil
 }
 
-// TestEndAnArchive checks that EndArchive needs only the name of the location, which may no longer exist. It must
-// ignore nodes of release 0.2.0, which do not know about archives.
+// TestEndAnArchive checks that EndArchive needs only the name of the location, which may no longer exist.
 func TestEndAnArchive(t *testing.T) {
-	cluster := &mixedCluster{mapOnly: &mapOnly{ClusterID: "c", Nodes: []shardmap.Node{{ID: 1, Addr: "old"}, {ID: 2, Addr: "new"}}}}
+	cluster := emptyCluster()
 	if err := EndArchive(t.Context(), cluster, "/mnt/gone"); err != nil || len(cluster.requests) != 1 || !cluster.requests[0].Ended || cluster.requests[0].Archive != "/mnt/gone" {
 		t.Errorf("EndArchive returned %v and sent %v, want one request that ends the archive /mnt/gone", err, cluster.requests)
 	}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -194,10 +193,8 @@ func Abandon(ctx context.Context, name string, cluster Cluster) error {
 	if err != nil {
 		return err
 	}
-	if m.Level >= protocol.Level4 {
-		if found, err := l.abandonImport(ctx, m); found || err != nil {
-			return err
-		}
+	if found, err := l.abandonImport(ctx, m); found || err != nil {
+		return err
 	}
 	const halfDone = "the cluster may still be closed, and may have lost keys: run the command again"
 	restored, err := l.decideAbandon(ctx, m)

@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -80,14 +78,12 @@ func EachDataGroup(m *shardmap.Map, do func(raft.GroupID) error) error {
 // be skipped.
 const describeTimeout = 2 * time.Second
 
-// Describe asks all nodes about the cluster's closure. It returns an error only if no node responds. Nodes up to
-// release 0.4.0 do not implement the call: they count as responding, but add nothing to the result.
+// Describe asks all nodes about the cluster's closure. It returns an error only if no node responds.
 func Describe(ctx context.Context, cluster Cluster, m *shardmap.Map) (responses []*flotillav1.DescribeClosureResponse, err error) {
 	var (
 		calls errgroup.Group
-		// mu guards responses and answered.
-		mu       sync.Mutex
-		answered bool
+		// mu guards responses.
+		mu sync.Mutex
 	)
 	calls.SetLimit(keepAtOnce)
 	for _, n := range m.Nodes {
@@ -102,17 +98,16 @@ func Describe(ctx context.Context, cluster Cluster, m *shardmap.Map) (responses 
 				return err
 			}
 			r, err := flotillav1.NewClosuresClient(conn).Describe(ctx, &flotillav1.DescribeClosureRequest{ClusterId: m.ClusterID})
-			mu.Lock()
-			defer mu.Unlock()
-			answered = answered || err == nil || status.Code(err) == codes.Unimplemented
 			if err != nil {
 				return fmt.Errorf("node %s: %w", n.Name, plainError(err))
 			}
+			mu.Lock()
+			defer mu.Unlock()
 			responses = append(responses, r)
 			return nil
 		})
 	}
-	if err := calls.Wait(); !answered {
+	if err := calls.Wait(); len(responses) == 0 {
 		return nil, err
 	}
 	return responses, nil

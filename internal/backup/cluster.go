@@ -242,9 +242,6 @@ var errLogGone = errors.New("the log has been compacted")
 
 // plainError strips the gRPC status prefix from an error.
 func plainError(err error) error {
-	if status.Code(err) == codes.Unimplemented {
-		return errors.New("its release does not know backups: upgrade it first")
-	}
 	if s, ok := status.FromError(err); ok && s.Code() != codes.Unknown {
 		return refusals.Plain(err)
 	}

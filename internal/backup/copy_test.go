@@ -47,8 +47,8 @@ func TestFollowAfterARecovery(t *testing.T) {
 
 // vanishingGroup is a cluster whose only group responds once and is then removed.
 type vanishingGroup struct {
-	// mixedNode provides NewStream.
-	mixedNode
+	// recordingNode provides NewStream.
+	recordingNode
 	response *flotillav1.ReadLogResponse
 }
 

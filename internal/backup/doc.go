@@ -17,7 +17,6 @@
 //   - To freeze a cluster is to close it with its keys, so that a successor misses no write.
 //   - To hold a clock is to keep a closed cluster's time from passing a limit, so that no key expires early.
 //   - To settle is to resolve the transactions and shard moves that were in progress at a cut.
-//   - The feature level, or level, is a cluster-wide number that says which formats and requests the nodes may use.
 //
 // # Create
 //

@@ -72,11 +72,8 @@ func (k *keyLoader) eachKey(ctx context.Context, shard shardmap.ShardID, prefix 
 
 // checkEqualsBackup returns an error if a key in the cluster differs from the backup.
 func (k *keyLoader) checkEqualsBackup(key *flotillav1.KeyDigest) error {
-	var pagesID uint64
-	if k.canInsert { // An earlier restore has given the pages a fresh ID.
-		pagesID = key.GetPagesId()
-	}
-	s, inBackup, err := k.loader.source.cluster.KeySumWithID(key.GetName(), pagesID)
+	// An earlier restore has given the pages a fresh ID.
+	s, inBackup, err := k.loader.source.cluster.KeySumWithID(key.GetName(), key.GetPagesId())
 	if err != nil || (inBackup && s == sumOf(key.GetSum())) {
 		return err
 	}

@@ -17,9 +17,6 @@ import (
 // closed under this name, or at least one if the import is complete. Otherwise FindImport returns nil.
 func FindImport(ctx context.Context, cluster Cluster, name string) (*Target, error) {
 	l, m, err := NewCloser(ctx, name, cluster)
-	if err == nil {
-		err = CheckLevel4(m)
-	}
 	if err != nil {
 		return nil, err
 	}
@@ -50,9 +47,6 @@ func FindImport(ctx context.Context, cluster Cluster, name string) (*Target, err
 // closed under this name, heldUntil is the latest time that one of their clocks may show (unix ms). Otherwise it is 0.
 func CheckImport(ctx context.Context, cluster Cluster, name string) (heldUntil int64, err error) {
 	l, m, err := NewCloser(ctx, name, cluster)
-	if err == nil {
-		err = CheckLevel4(m)
-	}
 	if err != nil {
 		return 0, err
 	}

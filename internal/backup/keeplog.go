@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
@@ -89,14 +87,13 @@ func (k *logKeeper) run(ctx context.Context) {
 	}
 }
 
-// tellNodes sends a request to all nodes, and returns an error if any of them fails. It ignores nodes of release 0.2.0,
-// which retain no log for archives.
+// tellNodes sends a request to all nodes, and returns an error if any of them fails.
 func tellNodes(ctx context.Context, cluster Cluster, m *shardmap.Map, q *flotillav1.KeepLogRequest) error {
 	var calls errgroup.Group
 	calls.SetLimit(keepAtOnce)
 	for _, n := range m.Nodes {
 		calls.Go(func() error {
-			if err := tellNode(ctx, cluster, n, q); err != nil && status.Code(err) != codes.Unimplemented {
+			if err := tellNode(ctx, cluster, n, q); err != nil {
 				return fmt.Errorf("node %s: %w", n.Name, plainError(err))
 			}
 			return nil

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -16,7 +15,6 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
@@ -42,44 +40,12 @@ type Contents struct {
 // Load writes a backup into a cluster, verifies it, and reopens the cluster. If Load is interrupted, calling it again
 // with the same backup resumes it.
 func (b *RebuiltCluster) Load(ctx context.Context, cluster Cluster, progress Progress) (Contents, error) {
-	if err := b.checkLevel(ctx, cluster, nil /* selection */); err != nil {
-		return Contents{}, err
-	}
 	// Close the cluster again, because groups may have been created since the caller closed it.
 	if restored, err := CloseForRestore(ctx, b.Name, cluster); err != nil || restored {
 		return Contents{}, err
 	}
 	contents, err := b.loadAll(ctx, cluster, progress)
 	return contents, wrapClosedError(err, b.Name)
-}
-
-// checkLevel returns an error if some keys need a higher feature level than the cluster has. Its nodes may run an earlier
-// release, which would accept such keys and misread them.
-func (b *RebuiltCluster) checkLevel(ctx context.Context, cluster Cluster, selection *KeySelection) error {
-	m, err := cluster.Map(ctx)
-	if err != nil {
-		return err
-	}
-	// Above level 3, only the records of owners need a level. A selection has none of them.
-	mayHaveOwners := selection == nil && b.cluster.Level() >= protocol.Level6
-	if m.Level >= protocol.Level6 || (m.Level >= protocol.Level3 && !mayHaveOwners) {
-		return nil
-	}
-	check := func(r rebuild.Record) error {
-		if level := r.Level(); level > m.Level && selection.contains(r.Name) {
-			return fmt.Errorf("the backup has keys that need feature level %d, and the cluster has level %d: run flotilla upgrade finish first", level, m.Level)
-		}
-		return ctx.Err()
-	}
-	for shard := range b.Shards {
-		// Check the pages too, because only they show whether a collection has large elements.
-		for _, wantPages := range [2]bool{false, true} {
-			if err := b.cluster.Records(shardmap.ShardID(shard), 0 /* timeMs */, wantPages, check); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
 }
 
 func (b *RebuiltCluster) loadAll(ctx context.Context, cluster Cluster, progress Progress) (Contents, error) {
@@ -144,8 +110,6 @@ type Loader struct {
 	// clockLimit is the time at which the cluster's clock is held while it is closed.
 	clockLimit int64
 	tokens     fencingTokens
-	// supportsOwners is true once the cluster is known to have feature level 6.
-	supportsOwners atomic.Bool
 
 	// mu guards the fields below.
 	mu     sync.Mutex
@@ -427,9 +391,6 @@ func (l *Loader) replicasOf(id raft.GroupID) *replicas {
 
 // Load sends a request to the group of a shard.
 func (l *Loader) Load(ctx context.Context, shard shardmap.ShardID, q *flotillav1.LoadRequest) error {
-	if err := l.checkLevelForOwners(ctx, q.GetRecords()); err != nil {
-		return err
-	}
 	return l.AskOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error) {
 		q.ClusterId = l.clusterID
 		q.Group = group

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
@@ -29,11 +28,8 @@ type LiveRestore struct {
 
 // Check returns an error if a cluster with the given map cannot do the restore.
 func (r *LiveRestore) Check(m *shardmap.Map) error {
-	switch shards := r.Keys.Shards; {
-	case len(shards) > 0 && int(shards[len(shards)-1]) >= len(m.Shards):
+	if shards := r.Keys.Shards; len(shards) > 0 && int(shards[len(shards)-1]) >= len(m.Shards) {
 		return fmt.Errorf("there is no shard %d: the cluster has the shards 0 to %d", shards[len(shards)-1], len(m.Shards)-1)
-	case (r.KeepExisting || r.DryRun) && m.Level < protocol.Level7:
-		return errors.New("--keep-existing, and --dry-run for some keys, need feature level 7: upgrade all nodes, and then run flotilla upgrade finish")
 	}
 	return nil
 }
@@ -74,9 +70,6 @@ type LiveCounts struct {
 // LoadKeys writes the selected keys of a backup into a cluster that serves clients. It changes no key that exists, so an
 // interrupted call can be repeated. It omits the keys that belong to a running program.
 func (b *RebuiltCluster) LoadKeys(ctx context.Context, r LiveRestore, cluster Cluster, progress Progress) (LiveCounts, error) {
-	if err := b.checkLevel(ctx, cluster, &r.Keys); err != nil {
-		return LiveCounts{}, err
-	}
 	l, err := b.loader(ctx, cluster, progress)
 	if err != nil {
 		return LiveCounts{}, err
@@ -85,7 +78,7 @@ func (b *RebuiltCluster) LoadKeys(ctx context.Context, r LiveRestore, cluster Cl
 		return LiveCounts{}, err
 	}
 	l.selection = &r.Keys
-	k := &keyLoader{loader: l, LiveRestore: r, canInsert: l.m.Level >= protocol.Level7, expiryCutoff: time.Now().Add(compareTimeout).UnixMilli()}
+	k := &keyLoader{loader: l, LiveRestore: r, expiryCutoff: time.Now().Add(compareTimeout).UnixMilli()}
 	k.description = fmt.Sprintf("%s from backup %s, begun at %s", r.Keys.withoutNames(), b.Name, TimeText(time.Now().UnixMilli()))
 	if !r.AcceptLoss && !r.DryRun {
 		if err := k.refuseRunningWorkers(ctx); err != nil {
@@ -107,8 +100,6 @@ func (b *RebuiltCluster) LoadKeys(ctx context.Context, r LiveRestore, cluster Cl
 type keyLoader struct {
 	LiveRestore
 	loader *Loader
-	// canInsert is true from level 7 on. Below it, pages are written under their ID in the backup.
-	canInsert bool
 	// expiryCutoff is the time by which the restore is expected to have ended.
 	expiryCutoff int64
 	// description is the text for the event of the restore.
@@ -155,11 +146,6 @@ func (k *keyLoader) write(ctx context.Context, i int, contents Contents) (existi
 		return 0, nil
 	}
 	meter.AddPartSize(contents.Bytes)
-	if !k.canInsert {
-		written, err := k.loader.write(ctx, i)
-		k.count(written, Contents{})
-		return 0, err
-	}
 	in := insertion{loader: k.loader, isDryRun: k.DryRun, description: k.description, followUps: &k.followUps}
 	if err := in.run(ctx, i); err != nil {
 		return 0, err

@@ -9,7 +9,6 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/backup/rights"
 	"github.com/flotilla-kv/flotilla/internal/base/keyevents"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -38,9 +37,6 @@ func setNotificationsIfUnset(ctx context.Context, cluster Cluster, classes keyev
 	m, err := cluster.Map(ctx)
 	if err != nil || m.KeyspaceEvents != "" {
 		return err
-	}
-	if m.Level < protocol.Level8 {
-		return fmt.Errorf("it needs feature level %d", protocol.Level8)
 	}
 	config := &replicas{cluster: cluster, id: raft.ConfigGroup, shardMap: m}
 	return config.tryEachConn(ctx, func(conn grpc.ClientConnInterface) error {

@@ -2,16 +2,12 @@ package backup
 
 import (
 	"bytes"
-	"context"
-	"errors"
-	"slices"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/internal/keys/presence"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
@@ -62,21 +58,4 @@ func (o *ownedKeys) mayIgnore(k *flotillav1.KeyDigest) (bool, error) {
 		return err == nil, err
 	}
 	return o.backup.IsOwned(k.GetName(), expiry)
-}
-
-// checkLevelForOwners returns an error if one of the records is that of an owner, and the cluster would never end it.
-func (l *Loader) checkLevelForOwners(ctx context.Context, records []*flotillav1.LoadRecord) error {
-	isOwnership := func(r *flotillav1.LoadRecord) bool { return keyname.IsOwnership(r.GetName()) }
-	if l.supportsOwners.Load() || !slices.ContainsFunc(records, isOwnership) {
-		return nil
-	}
-	m, err := l.cluster.Map(ctx)
-	if err != nil {
-		return err
-	}
-	if m.Level < protocol.Level6 {
-		return errors.New(ownership.LevelRefusal)
-	}
-	l.supportsOwners.Store(true)
-	return nil
 }

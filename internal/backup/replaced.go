@@ -18,9 +18,6 @@ import (
 // freezeAs freezes all groups under a name, or renames their freeze; the name says why the cluster is frozen (see
 // protocol.Frozen). A group without a leader does not delay the others, and the config group need not answer.
 func freezeAs(ctx context.Context, cluster Cluster, m *shardmap.Map, name string) error {
-	if err := CheckLevel4(m); err != nil {
-		return finalError{err}
-	}
 	l := CloserOf(name, ShareMaps(ctx, cluster), m)
 	return EachDataGroup(m, func(id raft.GroupID) error {
 		ctx, cancel := context.WithTimeout(ctx, 3*CallTimeout)

@@ -5,12 +5,11 @@ import (
 	"errors"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// From feature level 5 on, the group of shard 0 decides whether a restore is completed or abandoned. Both commands go
+// The group of shard 0 decides whether a restore is completed or abandoned. Both commands go
 // to that group first, and it accepts only the one that arrives first.
 
 // restoreToken is the only fencing token that a restore uses. If a step carries it, the group says in its response
@@ -20,9 +19,6 @@ const restoreToken = 1
 // markRestored tells the groups with shards that the restore is complete. It fails if Abandon has reached the deciding
 // group first.
 func (l *Loader) markRestored(ctx context.Context, m *shardmap.Map) error {
-	if m.Level < protocol.Level5 {
-		return nil
-	}
 	marked := make(map[raft.GroupID]bool)
 	for _, assignment := range m.Shards {
 		if marked[assignment.Group] {
@@ -43,7 +39,7 @@ func (l *Loader) markRestored(ctx context.Context, m *shardmap.Map) error {
 // decideAbandon reports whether the restore is complete. If not, it clears the deciding group, so that the restore can
 // no longer complete. The error matches ErrRefused if a group has keys that are not from this restore.
 func (l *Loader) decideAbandon(ctx context.Context, m *shardmap.Map) (restored bool, err error) {
-	if m.Level < protocol.Level5 || len(m.Shards) == 0 {
+	if len(m.Shards) == 0 {
 		return l.StepAll(ctx, m, flotillav1.CloseRequest_CHECK)
 	}
 	decider := m.Shards[0].Group

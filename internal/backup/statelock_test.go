@@ -19,7 +19,7 @@ import (
 // slowStateTime exceeds the time that a stream may take without the backup lock.
 const slowStateTime = 32 * time.Minute
 
-// slowGroup is a cluster with one group, whose state takes slowStateTime.
+// slowGroup is a cluster with one data group, whose state takes slowStateTime.
 type slowGroup struct {
 	*mapOnly
 	// applied is the group's index. Its log has no entries, so an archive must copy the state again if it rises.
@@ -87,7 +87,7 @@ func copyAGroupAgain(t *testing.T, backupTime time.Duration, wantStates int32) {
 		}
 		repo, other := open(), open()
 		group := &slowGroup{mapOnly: twoNodes()}
-		group.ClusterID = "c"
+		group.ClusterID, group.Groups = "c", append(emptyCluster().Groups, group.Groups...)
 		group.applied.Store(1)
 		if err := Save(t.Context(), repo, &Record{ClusterID: "c", Cut: 1000, Archived: true, Groups: []Group{{ID: 2, Last: 1}}}); err != nil {
 			t.Fatal(err)

@@ -58,9 +58,6 @@ func ImportRand(name string) func() uint64 {
 func CloseTarget(ctx context.Context, cluster Cluster, name string, reason flotillav1.Closure_Reason,
 	clockLimit int64) (*Target, error) {
 	l, m, err := NewCloser(ctx, name, cluster)
-	if err == nil {
-		err = CheckLevel4(m)
-	}
 	if err != nil {
 		return nil, err
 	}
@@ -84,15 +81,6 @@ func CloseTarget(ctx context.Context, cluster Cluster, name string, reason floti
 		err = t.HoldClock(ctx, clockLimit, UnknownLag)
 	}
 	return t, err
-}
-
-// CheckLevel4 returns an error if the feature level is too low to import, follow or freeze.
-func CheckLevel4(m *shardmap.Map) error {
-	if m.Level < protocol.Level4 {
-		return fmt.Errorf("this needs feature level %d, and the cluster has %d: run flotilla upgrade finish first",
-			protocol.Level4, m.Level)
-	}
-	return nil
 }
 
 // CloseAll closes all groups, including any that are created meanwhile. It returns a shard map in which all data groups

@@ -13,7 +13,6 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/backup/rights"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -54,9 +53,6 @@ type usersRecorder struct {
 // record returns the users as of the map m, or later. It calls the cluster only if the map has changed, which every
 // change of the users causes.
 func (u *usersRecorder) record(ctx context.Context, s *series, m *shardmap.Map) (*RecordedUsers, error) {
-	if m.Level < protocol.Level3 {
-		return new(RecordedUsers), nil
-	}
 	isReusable := u.last != nil && time.Since(u.storedAt) < usersReuseMax
 	if isReusable && m.Revision == u.mapRevision {
 		return u.last, nil

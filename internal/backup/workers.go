@@ -47,14 +47,11 @@ func (k *keyLoader) refuseRunningWorkers(ctx context.Context) error {
 }
 
 // refuseMissingData returns an error if the cluster lacks one of some keys, which are data of running workers.
-func (k *keyLoader) refuseMissingData(ctx context.Context, shard shardmap.ShardID, keys []*flotillav1.LoadRecord) (err error) {
+func (k *keyLoader) refuseMissingData(ctx context.Context, shard shardmap.ShardID, keys []*flotillav1.LoadRecord) error {
 	for some := range slices.Chunk(keys, insertRecordsMax) {
-		// Below level 7 the cluster cannot tell which keys it has, so all count as missing.
-		exists := make([]bool, len(some))
-		if k.canInsert {
-			if exists, err = k.loader.findKeys(ctx, shard, some); err != nil {
-				return err
-			}
+		exists, err := k.loader.findKeys(ctx, shard, some)
+		if err != nil {
+			return err
 		}
 		if i := slices.Index(exists, false); i >= 0 {
 			set, _ := presence.SetOfData(some[i].Name)

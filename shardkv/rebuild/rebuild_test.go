@@ -9,10 +9,8 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
-	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
-	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -60,19 +58,6 @@ func emptySnapshot(t *testing.T) (raft.SnapshotMark, func() ([]byte, error)) {
 		t.Fatal(err)
 	}
 	return snapshot.Mark, snapshot.Next
-}
-
-// TestRecordsCarryTheirLevel checks the feature level that each kind of record needs. Only large strings and large
-// elements need level 3.
-func TestRecordsCarryTheirLevel(t *testing.T) {
-	if got := (Record{Type: byte(keyspace.KindRawPage)}).Level(); got != protocol.Level3 {
-		t.Errorf("a page of a large element needs level %d, want 3", got)
-	}
-	for level, r := range map[uint32]Record{0: {Value: make([]byte, limits.ValueBytesMax)}, protocol.Level2: {Type: byte(keyspace.KindHash)}, protocol.Level3: {Type: largestring.Type}} {
-		if got := r.Level(); got != level {
-			t.Errorf("type %d needs level %d, want %d", r.Type, got, level)
-		}
-	}
 }
 
 // keysAt returns the keys that groups 2 and 3 held at a cut.

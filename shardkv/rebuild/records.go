@@ -22,19 +22,6 @@ type Record struct {
 	Version uint64
 }
 
-// Level returns the feature level that a cluster needs to store the record.
-func (r Record) Level() uint32 {
-	return machine.LevelOf([]machine.Op{{Kind: machine.OpPut, Type: r.Type, Value: r.Value}})
-}
-
-// Level returns the highest feature level of the groups. No record needs a higher one.
-func (c *Cluster) Level() (level uint32) {
-	for _, g := range c.sortedGroups() {
-		level = max(level, g.machine.Level())
-	}
-	return level
-}
-
 // RaiseRevisions sets the amount by which the revisions of virtual etcds (key spaces that are served through etcd's
 // API) are raised. The default is 10,000,000,000. Call it before Records and KeySum.
 func (c *Cluster) RaiseRevisions(increment int64) { c.revisionIncrement = increment }

@@ -10,7 +10,5 @@
 //
 // The tests of commands and JSON are in cmd/flotilla. [Offers.Compare] says how the lists are recorded.
 //
-// Releases up to 0.6.0 also match the words of some messages. texts_test.go lists those.
-//
 // The Go API has no list. The module in the folder goapi compares it with the commit of that release ("make api").
 package compat

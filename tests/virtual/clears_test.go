@@ -149,7 +149,7 @@ func clearWays() []clearWay {
 			mustSucceed(x.t, err)
 			return none
 		}},
-		{"Clear of 0.6.0", `batch, database 0, a range of keys: prefix "old:"`, func(x *clearing) time.Time {
+		{"a clear for each shard", `batch, database 0, a range of keys: prefix "old:"`, func(x *clearing) time.Time {
 			x.fillByRedis("old:")
 			quietAt := quietTime()
 			for i := range clearedKeys {

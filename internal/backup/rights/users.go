@@ -49,21 +49,6 @@ func (u User) Parse() *access.User {
 	return parsed
 }
 
-// MeetsNeedsOfBackups reports whether a user has the permissions that nodes have recorded for its client, apart from those
-// that backups, restores and take-overs can do without.
-func (u User) MeetsNeedsOfBackups(needs []string) bool {
-	parsed := u.Parse()
-	return parsed.On && !slices.ContainsFunc(needs, func(need string) bool {
-		switch need {
-		case "acl|list", "acl|setuser", "flotilla|status", "keys": // The rules for keys are never checked in advance.
-			return false
-		case "flotilla|backup", "flotilla|restore", "flotilla|change", "acl|deluser", "acl|log":
-			return parsed.Permit(access.CallOf(need)) != nil
-		}
-		return true
-	})
-}
-
 // has reports whether the user can use a right, such as "acl|list".
 func (u User) has(right string) bool {
 	parsed := u.Parse()

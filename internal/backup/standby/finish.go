@@ -194,10 +194,6 @@ func (f *Follower) raiseRevisionsIn(ctx context.Context, shard shardmap.ShardID,
 		if err != nil {
 			return err
 		}
-		for _, key := range page.GetKeys() {
-			f.Logf("WARNING: a node of release 0.4.0 cannot raise the revision of %.200q: restart its clients", key.GetName())
-			q.After = key.GetName()
-		}
 		for _, key := range page.GetRecords() {
 			r := rebuild.Record{Name: key.GetName(), Expires: key.GetExpireAt()}
 			r.Type, r.Value = store.RestoredValue(byte(key.GetType()), key.GetValue(), start, store.RestoreIncrement)

@@ -13,9 +13,6 @@ import (
 // repeat.
 func Freeze(ctx context.Context, cluster backup.Cluster) error {
 	l, m, err := backup.NewCloser(ctx, protocol.Frozen, cluster)
-	if err == nil {
-		err = backup.CheckLevel4(m)
-	}
 	if err != nil {
 		return err
 	}

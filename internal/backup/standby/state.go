@@ -15,7 +15,7 @@ import (
 const clockAtStart = 1
 
 // standbyState combines the closures of a standby's groups. The fields source, cut, rewriting and finishing are
-// set only from feature level 5 on.
+// empty if a release before 0.5.0 has stored the closures.
 type standbyState struct {
 	// primary is the cluster that the standby follows, or "" if it is not a standby.
 	primary string

@@ -236,7 +236,7 @@ func (f *Follower) withClaimAdvice(err error) error {
 // wasCompleted reports whether a cluster was a standby of primary, and has been marked as complete.
 func wasCompleted(ctx context.Context, cluster backup.Cluster, primary string) (bool, error) {
 	l, m, err := backup.NewCloser(ctx, backup.StandbyPrefix+primary, cluster)
-	if err != nil || m.Level < protocol.Level4 {
+	if err != nil {
 		return false, err
 	}
 	// Open groups refuse this step, but report whether they were restored. One such group is enough, because others may

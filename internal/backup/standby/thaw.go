@@ -40,9 +40,6 @@ type ThawOptions struct {
 // Thaw makes a frozen cluster serve again, unless a standby or a Redis may have replaced it. It can be repeated.
 func Thaw(ctx context.Context, cluster backup.Cluster, o ThawOptions) error {
 	closures, m, err := backup.ClosuresOf(ctx, cluster)
-	if err == nil {
-		err = backup.CheckLevel4(m)
-	}
 	if err != nil || len(closures) == 0 {
 		return err
 	}
@@ -78,8 +75,6 @@ type thaw struct {
 	successor string
 	// revokedLocations has the names of the locations at which the freeze has been revoked.
 	revokedLocations []string
-	// hasOnlyOldNodes is true if no node could name the cluster's archives.
-	hasOnlyOldNodes bool
 }
 
 // stepFrozen sends a step to each frozen group, under the name of that group's freeze.
@@ -95,9 +90,6 @@ func (t *thaw) stepFrozen(ctx context.Context, step flotillav1.CloseRequest_Step
 
 // rename renames the freeze of the groups that allow it.
 func (t *thaw) rename(ctx context.Context, newName string) error {
-	if t.m.Level < protocol.Level5 {
-		return nil
-	}
 	for id, oldName := range t.freezeNames {
 		if protocol.MayRenameFreeze(oldName, newName) {
 			t.freezeNames[id] = newName
@@ -141,9 +133,6 @@ func (t *thaw) checkArchives(ctx context.Context) error {
 	if t.successor != "" {
 		return backup.ReplacedError{Successor: t.successor}
 	}
-	if t.hasOnlyOldNodes && t.Archive.Name == "" {
-		return errors.New("cannot check whether a standby has taken over: with nodes of release 0.4.0, that needs --archive")
-	}
 	if err := t.awaitArchives(ctx, unreached); err != nil {
 		return err
 	}
@@ -166,7 +155,6 @@ func locationOf(archive string) string { return archive[:max(0, strings.LastInde
 // knownArchives returns the latest state of each archive that the nodes know, by name.
 func (t *thaw) knownArchives(ctx context.Context) (map[string]*flotillav1.KnownArchive, error) {
 	responses, err := backup.Describe(ctx, t.cluster, t.m)
-	t.hasOnlyOldNodes = len(responses) == 0
 	known := make(map[string]*flotillav1.KnownArchive)
 	for _, r := range responses {
 		for _, a := range r.GetArchives() {
@@ -249,7 +237,7 @@ func (t *thaw) awaitArchives(ctx context.Context, unreached map[string]*flotilla
 			case newState.GetCut() <= oldState.GetCut():
 			case newState.GetExported():
 				return backup.ErrExported
-			case oldState.GetCut() == 0, newState.GetFrozen() && t.m.Level >= protocol.Level5:
+			case oldState.GetCut() == 0, newState.GetFrozen():
 				// The record may have been started before the thaw, so wait for another.
 				unreached[name] = newState
 			default:

@@ -2,8 +2,8 @@
 //
 // A cost has two parts:
 //
-//   - The fixed part follows from the number of operations and their bytes. Every release reports these.
-//   - The timed part is measured, for programs and scans. Releases up to 0.6.0 report none.
+//   - The fixed part follows from the number of operations and their bytes.
+//   - The timed part is measured, for programs and scans.
 //
-// Messages carry only the timed part, and their receivers add the fixed one. So an older node does not look idle.
+// Messages carry only the timed part, and their receivers add the fixed one.
 package cost

@@ -14,11 +14,6 @@ func IsDamaged(message string) bool { return strings.HasPrefix(message, "data is
 // IsTimedOut reports whether a request's time has run out at the node.
 func IsTimedOut(message string) bool { return message == "no answer in time" }
 
-// LacksSetting reports whether a node has refused a setting because its release does not know it.
-func LacksSetting(message, name string) bool {
-	return strings.HasPrefix(message, `there is no setting "`+name+`"`)
-}
-
 // HasOtherFounders reports whether a node of package rsm has opened a group with another list of founders.
 func HasOtherFounders(message string) bool {
 	return strings.Contains(message, "has opened the group with other founders")
@@ -30,10 +25,4 @@ func IsOnlyUnknown(message string) bool { return message == "outcome unknown" }
 // CutInternalError removes the words that only repeat the code INTERNAL from the start of a message.
 func CutInternalError(message string) (rest string, found bool) {
 	return strings.CutPrefix(message, "internal error")
-}
-
-// LacksUserLimits reports whether the leader of the config group has refused a user's limit as an unknown rule.
-func LacksUserLimits(message string) bool {
-	const prefix = "Error in ACL SETUSER modifier '"
-	return strings.Contains(message, prefix+"max-rate=") || strings.Contains(message, prefix+"max-connections=")
 }

@@ -17,14 +17,6 @@ func WaitsForLeader(line string) bool { return strings.HasPrefix(line, "a leader
 // WaitsForRemake reports whether a line is about lost shards.
 func WaitsForRemake(line string) bool { return strings.HasPrefix(line, "an operator: shards ") }
 
-// WaitsForWork reports whether a line is about a move or an operation.
-func WaitsForWork(line string) bool {
-	return strings.HasPrefix(line, "move ") || strings.HasPrefix(line, "operation ")
-}
-
-// IsFromNode reports whether a line of the cluster's status repeats that of a node.
-func IsFromNode(line string) bool { return strings.HasPrefix(line, "node ") }
-
 // OmitsOthers reports whether a line ends a list that was too long.
 func OmitsOthers(line string) bool { return line == "more of the same kind" }
 
@@ -48,9 +40,4 @@ func GroupOfWait(line string) (group uint64) {
 		return 0
 	}
 	return group
-}
-
-// CutNode returns what a node waits for, if a line of the cluster's status comes from that node.
-func CutNode(line string, id uint64, name string) (wait string, found bool) {
-	return strings.CutPrefix(line, fmt.Sprintf("node %d (%s): ", id, name))
 }

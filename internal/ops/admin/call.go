@@ -38,13 +38,9 @@ func (c *Client) timeoutPerServer() time.Duration {
 
 // CallAccess is like [Call], for the Access service.
 func CallAccess[Q, A any](ctx context.Context, c *Client, method func(flotillav1.AccessClient, context.Context, Q, ...grpc.CallOption) (A, error), request Q) (A, error) {
-	response, err := CallService(ctx, c, c.timeoutPerServer(), flotillav1.NewAccessClient, func(ctx context.Context, stub flotillav1.AccessClient) (A, error) {
+	return CallService(ctx, c, c.timeoutPerServer(), flotillav1.NewAccessClient, func(ctx context.Context, stub flotillav1.AccessClient) (A, error) {
 		return method(stub, ctx, request)
 	})
-	if unknown, ok := errors.AsType[*unknownCallError](err); ok {
-		err = fmt.Errorf("%s does not know users: they need release 0.3.0 or later on all nodes, and flotilla upgrade finish", unknown.server)
-	}
-	return response, err
 }
 
 // CallService is like [Call], for any service. It passes a client of that service to the function invoke, and allows
@@ -70,7 +66,7 @@ func CallService[T, C any](ctx context.Context, c *Client, timeout time.Duration
 			lastUnavailable = explainUnavailable(ctx, conn, server, err)
 			return false
 		case status.Code(err) == codes.Unimplemented || strings.Contains(err.Error(), "unexpected HTTP status code"):
-			rejection = &unknownCallError{server, status.Convert(err).Message()}
+			rejection = fmt.Errorf("%s: %w: %s", server, ErrUnknownCall, status.Convert(err).Message())
 		default:
 			rejection = refusals.Plain(err)
 		}
@@ -138,14 +134,6 @@ func awaitNoQuorum(ctx context.Context, cluster flotillav1.ClusterClient) bool {
 // ErrUnknownCall means that the server does not implement the RPC.
 var ErrUnknownCall = errors.New("this is a node whose version does not support this command, a port for etcd clients, or another program")
 
-// unknownCallError is ErrUnknownCall at one server.
-type unknownCallError struct{ server, message string }
-
-func (e *unknownCallError) Error() string {
-	return fmt.Sprintf("%s: %v: %s", e.server, ErrUnknownCall, e.message)
-}
-func (e *unknownCallError) Unwrap() error { return ErrUnknownCall }
-
 // isUnavailable reports whether err means that the server could not respond, so that another one is worth trying.
 func isUnavailable(err error) bool {
 	code := status.Code(err)
@@ -175,12 +163,8 @@ func explainUnavailable(ctx context.Context, conn *grpc.ClientConn, server strin
 func CallSettings[Q any](ctx context.Context, c *Client,
 	method func(flotillav1.SettingsClient, context.Context, Q, ...grpc.CallOption) (*flotillav1.ClusterSettings, error), request Q,
 ) (*flotillav1.ClusterSettings, error) {
-	response, err := CallService(ctx, c, c.timeoutPerServer(), flotillav1.NewSettingsClient,
+	return CallService(ctx, c, c.timeoutPerServer(), flotillav1.NewSettingsClient,
 		func(ctx context.Context, stub flotillav1.SettingsClient) (*flotillav1.ClusterSettings, error) {
 			return method(stub, ctx, request)
 		})
-	if unknown, ok := errors.AsType[*unknownCallError](err); ok {
-		err = fmt.Errorf("%s has no settings: they need release 0.4.0 or later on all nodes, and flotilla upgrade finish", unknown.server)
-	}
-	return response, err
 }

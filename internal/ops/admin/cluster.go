@@ -8,8 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/grpc"
-
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	levels "github.com/flotilla-kv/flotilla/internal/protocol"
@@ -23,28 +21,6 @@ func (c *Client) Status(ctx context.Context, shards bool) (*flotillav1.ClusterSt
 // StatusWith is like Status, but the request selects the details.
 func (c *Client) StatusWith(ctx context.Context, r *flotillav1.GetStatusRequest) (*flotillav1.ClusterStatus, error) {
 	return Call(ctx, c, flotillav1.ClusterClient.GetStatus, r)
-}
-
-// StatusPreferringHealth is like Status without shards. Nodes of release 0.4.0 or earlier leave out the field
-// Health. If such a node responds, the other servers of the same cluster are asked, and the first status with that
-// field is returned. If there is none, the status without it is returned.
-func (c *Client) StatusPreferringHealth(ctx context.Context) (*flotillav1.ClusterStatus, error) {
-	s, err := c.Status(ctx, false /* shards */)
-	if err != nil || s.Health != nil || !strings.Contains(c.Server, ",") {
-		return s, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, c.timeoutPerServer())
-	defer cancel()
-	// Errors do not matter, because the first status remains valid.
-	_, _ = c.eachServer(ctx, func(_ string, conn *grpc.ClientConn) bool {
-		other, err := flotillav1.NewClusterClient(conn).GetStatus(ctx, new(flotillav1.GetStatusRequest))
-		if err != nil || other.Health == nil || other.ClusterId != s.ClusterId {
-			return false
-		}
-		s = other
-		return true
-	})
-	return s, nil
 }
 
 // groupsOn returns the groups that have a replica on a node.

@@ -18,7 +18,6 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/clustername"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
-	levels "github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 )
 
@@ -78,22 +77,11 @@ func (c *Client) createAt(ctx context.Context, server string, creds credentials.
 	defer conn.Close()
 	ctx, cancel := context.WithTimeout(ctx, CallTimeout)
 	defer cancel()
-	response, err := Init(ctx, flotillav1.NewClusterClient(conn), r)
+	response, err := flotillav1.NewClusterClient(conn).Init(ctx, r)
 	for _, warning := range response.GetLastingWarnings() {
 		fmt.Fprintf(stderr, "flotilla: warning: %s\n", warning)
 	}
 	return err
-}
-
-// Init asks a node to create a cluster. It explains the refusal of a release that does not know the hash slots.
-func Init(ctx context.Context, node flotillav1.ClusterClient, r *flotillav1.InitRequest) (*flotillav1.InitResponse, error) {
-	response, err := node.Init(ctx, r)
-	// An earlier release sees no shards in such a request, and refuses it before it looks at anything else.
-	isEarlierRelease := detailOf[*flotillav1.InitRefusal](err).GetProtocol() < levels.Level6
-	if r.SlotShards != 0 && status.Code(err) == codes.InvalidArgument && isEarlierRelease {
-		return nil, status.Error(codes.InvalidArgument, "--hash slots needs release 0.6.0 or later on all nodes")
-	}
-	return response, err
 }
 
 // detailOf returns the detail of type D that a gRPC error has, or else the zero value.

@@ -80,8 +80,10 @@ func TestHealth(t *testing.T) {
 			s.Nodes[3].Node.Name = "$(reboot)"
 			down(s, 3, time.Minute, 0)
 		}), "problem", "All 4 groups serve. $(reboot) has been down for 1 min. The data survives 1 more node failure.", "Node 4 ($(reboot), ) is down: flotilla explain node 4"},
-		"a warning": {cluster(func(s *flotillav1.ClusterStatus) { s.Warnings = []string{"node 2: a clock is off"} }), "warning", "All 4 groups serve, and all 4 nodes are up. The data survives 1 more node failure.", "Node 2: a clock is off"},
-		"new":       {new(flotillav1.ClusterStatus), "ok", "There are no groups yet.", ""},
+		"a warning": {cluster(func(s *flotillav1.ClusterStatus) {
+			s.Health = &flotillav1.HealthFacts{Concerns: []*flotillav1.Concern{{Text: "node 2: a clock is off"}}}
+		}), "warning", "All 4 groups serve, and all 4 nodes are up. The data survives 1 more node failure.", "Node 2: a clock is off"},
+		"new": {new(flotillav1.ClusterStatus), "ok", "There are no groups yet.", ""},
 	} {
 		h := healthOf(test.status, report.Judge(test.status, now), now)
 		first := ""

@@ -4,8 +4,6 @@ import (
 	"context"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -86,7 +84,7 @@ func (q *queueSource) fetch(ctx context.Context) {
 	response, err := q.copies.ListCopies(ctx, &flotillav1.ListCopiesRequest{Forecast: true, Limit: copiesPerStageMax})
 	if err == nil {
 		q.last, q.fetchedAt = response, time.Now()
-	} else if status.Code(err) == codes.Unimplemented || time.Since(q.fetchedAt) >= queueRetention {
+	} else if time.Since(q.fetchedAt) >= queueRetention {
 		q.last = nil
 	}
 }

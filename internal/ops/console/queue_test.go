@@ -45,7 +45,7 @@ func TestTheProgressHasTheCountsOfTheQueue(t *testing.T) {
 	}
 }
 
-// TestTheMovesStandInForAnUnknownQueue covers an election, and a leader of an earlier release.
+// TestTheMovesStandInForAnUnknownQueue covers an election.
 func TestTheMovesStandInForAnUnknownQueue(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := &flotillav1.ClusterStatus{Moves: []*flotillav1.Move{{Id: 1, Begun: "2026-01-01T00:00:00Z"}, {Id: 2, Shard: 1}}}
@@ -65,6 +65,5 @@ func TestTheMovesStandInForAnUnknownQueue(t *testing.T) {
 		time.Sleep(queueRetention)
 		check(status.Error(codes.Unavailable, "no leader"), ofMoves)
 		check(nil, whole)
-		check(status.Error(codes.Unimplemented, "unknown service"), ofMoves)
 	})
 }

@@ -43,7 +43,7 @@ type Health struct {
 	Level    string    `json:"level"`
 	Summary  string    `json:"summary"`
 	Problems []Problem `json:"problems,omitempty"`
-	// Verified says when all data was last checked for damage. It is empty below feature level 5.
+	// Verified says when all data was last checked for damage.
 	Verified string `json:"verified,omitempty"`
 	// Progress is nil if nothing is being copied.
 	Progress *Progress `json:"progress,omitempty"`

@@ -132,34 +132,23 @@ func (c *collector) addNode(ctx context.Context, n *flotillav1.Node) error {
 	if isOutsider {
 		dir = "nodes/unjoined-" + strings.ReplaceAll(url.QueryEscape(n.Addr), "%3A", "-") + "/"
 	}
-	addReport := func() error {
-		if isOutsider {
-			return c.addJoinProblem(ctx, conn, dir)
+	if err := c.addFile(ctx, conn, dir, fileNames[0]); err != nil {
+		return err
+	}
+	for _, name := range fileNames[1:] {
+		if err := c.addFile(ctx, conn, dir, name); err != nil && status.Code(err) != codes.NotFound {
+			c.recordMissing(dir+name, err)
 		}
-		return c.addResponse(ctx, dir+"report.json", conn, func(ctx context.Context, conn grpc.ClientConnInterface) (proto.Message, error) {
+	}
+	if isOutsider {
+		err = c.addJoinProblem(ctx, conn, dir)
+	} else {
+		err = c.addResponse(ctx, dir+"report.json", conn, func(ctx context.Context, conn grpc.ClientConnInterface) (proto.Message, error) {
 			return flotillav1.NewClusterClient(conn).GetNodeReport(ctx, new(flotillav1.GetNodeReportRequest))
 		})
 	}
-	switch err := c.addFile(ctx, conn, dir, fileNames[0]); status.Code(err) {
-	case codes.OK:
-		for _, name := range fileNames[1:] {
-			if err := c.addFile(ctx, conn, dir, name); err != nil && status.Code(err) != codes.NotFound {
-				c.recordMissing(dir+name, err)
-			}
-		}
-		if err := addReport(); err != nil {
-			c.recordMissing(dir+"report.json", err)
-		}
-	case codes.Unimplemented:
-		if isOutsider {
-			return err
-		}
-		if err := addReport(); err != nil {
-			return err
-		}
-		c.recordMissing("node "+n.Name, errors.New("its version gives no log, metrics or profiles"))
-	default:
-		return err
+	if err != nil {
+		c.recordMissing(dir+"report.json", err)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -206,7 +195,7 @@ func (c *collector) addFile(ctx context.Context, conn grpc.ClientConnInterface, 
 	return nil
 }
 
-// query fetches a message from a node without the Diagnostics service, so it also works with earlier releases.
+// query fetches a message from another service than Diagnostics.
 type query func(context.Context, grpc.ClientConnInterface) (proto.Message, error)
 
 func (c *collector) addResponse(ctx context.Context, name string, conn grpc.ClientConnInterface, ask query) error {

@@ -81,31 +81,25 @@ func TestACPUProfileEndsWithItsCall(t *testing.T) {
 	}
 }
 
-// faultyNode is a node of an earlier release if the field old is set. Otherwise it hangs when asked for metrics.
-type faultyNode struct {
-	grpc.ClientConnInterface
-	old bool
-}
+// stuckNode hangs when asked for metrics.
+type stuckNode struct{ grpc.ClientConnInterface }
 
-func (n faultyNode) Invoke(ctx context.Context, _ string, request, _ any, _ ...grpc.CallOption) error {
-	switch q, isDiagnostic := request.(*flotillav1.GetDiagnosticRequest); {
-	case isDiagnostic && n.old:
-		return status.Error(codes.Unimplemented, "unknown service")
-	case isDiagnostic && q.Name == fileMetrics:
+func (stuckNode) Invoke(ctx context.Context, _ string, request, _ any, _ ...grpc.CallOption) error {
+	if q, isDiagnostic := request.(*flotillav1.GetDiagnosticRequest); isDiagnostic && q.Name == fileMetrics {
 		<-ctx.Done()
 	}
 	return status.FromContextError(ctx.Err()).Err()
 }
 
-func TestOldAndStuckNodesGiveWhatTheyCan(t *testing.T) {
+func TestAStuckNodeGivesWhatItCan(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		result, err := Write(t.Context(), io.Discard, Options{
-			Map:  &flotillav1.ShardMap{Nodes: []*flotillav1.Node{{Id: 1, Name: "n1", Addr: "old"}, {Id: 2, Name: "rack/n2"}}},
-			Conn: func(addr string) (grpc.ClientConnInterface, error) { return faultyNode{old: addr == "old"}, nil },
+			Map:  &flotillav1.ShardMap{Nodes: []*flotillav1.Node{{Id: 2, Name: "rack/n2"}}},
+			Conn: func(string) (grpc.ClientConnInterface, error) { return stuckNode{}, nil },
 		})
-		want := []string{"node n1: its version gives no log, metrics or profiles", "nodes/2-rack%2Fn2/metrics.txt: no answer"}
-		if err != nil || result.Nodes != 2 || !slices.Equal(result.Missing, want) {
-			t.Errorf("Write returned %+v and the error %v, want 2 nodes, and 2 lines about what is missing", result, err)
+		want := []string{"nodes/2-rack%2Fn2/metrics.txt: no answer"}
+		if err != nil || result.Nodes != 1 || !slices.Equal(result.Missing, want) {
+			t.Errorf("Write returned %+v and the error %v, want 1 node, and a line about what is missing", result, err)
 		}
 	})
 }

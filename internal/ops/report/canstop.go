@@ -19,7 +19,7 @@ type StopVerdict struct {
 	// Obstacles are the reasons why the nodes must not stop.
 	Obstacles []string `json:"obstacles"`
 	// Warnings do not prevent the stop. They name stopping nodes that have a full disk, or that are drained and could
-	// not start again. For a status of release 0.4.0 or earlier, they include all of its warnings.
+	// not start again.
 	Warnings []string `json:"warnings"`
 }
 
@@ -41,10 +41,6 @@ func CanStop(s *flotillav1.ClusterStatus, nodes []uint64, now time.Time) StopVer
 			result.Obstacles = append(result.Obstacles, c.Text+". It might not start again: fix this first, or drain it")
 		}
 	}
-	if s.GetHealth() == nil {
-		// An old release reports warnings only as text, so the operator must judge whether one forbids the stop.
-		result.Warnings = append(result.Warnings, s.GetWarnings()...)
-	}
 	var obstacles groupsByText
 	for _, g := range s.GetGroups() {
 		if why := check.obstacleFor(g); why != "" {
@@ -53,9 +49,6 @@ func CanStop(s *flotillav1.ClusterStatus, nodes []uint64, now time.Time) StopVer
 	}
 	for why, groups := range obstacles.all {
 		result.Obstacles = append(result.Obstacles, groupsText(groups)+": "+why)
-	}
-	if hidesReadiness(s) {
-		result.Obstacles = append(result.Obstacles, readinessHidden)
 	}
 	result.OK = len(result.Obstacles) == 0
 	return result

@@ -42,11 +42,9 @@ func TestCanStop(t *testing.T) {
 		{"node 3 (c) is in maintenance", func(s status) { s.Nodes[2].MaintenanceUntilMs = 1 }},
 		{"", func(s status) { s.Nodes[0].MaintenanceUntilMs = 1 }},
 		{"is shrinking to 1 replica", func(s status) { s.Replicas = 1 }},
-		{readinessHidden, func(s status) { s.WaitingFor = []string{"move 7"} }},
 		{"has damaged data", func(s status) { third(s).Damaged = true }},
 		{"1 of 2 replicas", func(s status) { third(s).Role = "learner" }},
 		{"is not ready", func(s status) { s.Nodes[2].NotReady = []string{"a leader of group 2"} }},
-		{"is not ready", func(s status) { s.WaitingFor = []string{"node 3 (c): the node is stopping"} }},
 		{"no disk space", func(s status) {
 			s.Nodes[2].DiskTotal = 100
 			s.Nodes[2].DiskReserve = 25
@@ -99,13 +97,9 @@ func TestSurvivalForeseesASmallerConfigGroup(t *testing.T) {
 func TestCanStopWarns(t *testing.T) {
 	const text = "node 1 (a): the disk is full"
 	s := clusterOf(3, "up", "up", "up")
-	s.Warnings = []string{text}
-	full := &flotillav1.HealthFacts{Concerns: []*flotillav1.Concern{{Kind: string(concern.DiskFull), Problem: true, NodeId: 1, Text: text}}}
-	for _, health := range []*flotillav1.HealthFacts{nil, full} {
-		s.Health = health
-		if got := CanStop(s, []uint64{1}, time.Now()); !got.OK || len(got.Warnings) != 1 || got.Warnings[0] != text {
-			t.Errorf("with the health %v, got %+v, want only the warning %q", health, got, text)
-		}
+	s.Health = &flotillav1.HealthFacts{Concerns: []*flotillav1.Concern{{Kind: string(concern.DiskFull), Problem: true, NodeId: 1, Text: text}}}
+	if got := CanStop(s, []uint64{1}, time.Now()); !got.OK || len(got.Warnings) != 1 || got.Warnings[0] != text {
+		t.Errorf("got %+v, want only the warning %q", got, text)
 	}
 	if got := CanStop(s, []uint64{2}, time.Now()); got.OK {
 		t.Errorf("got %+v, want an obstacle, because the majority would need the node with the full disk", got)

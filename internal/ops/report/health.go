@@ -65,7 +65,6 @@ func Judge(s *flotillav1.ClusterStatus, now time.Time) Health {
 	j.checkRevocations()
 	j.checkRequests()
 	j.checkTransactions()
-	j.checkStalledCopies()
 	j.checkBackups()
 
 	slices.SortStableFunc(j.concerns, func(a, b Concern) int { return cmp.Compare(a.Level, b.Level) }) // "problem" sorts first.
@@ -126,9 +125,6 @@ func (j *judge) add(level Level, kind concern.Kind, format string, args ...any) 
 
 // addReported adds the concerns that the nodes and the planner have detected themselves.
 func (j *judge) addReported() {
-	if j.status.GetHealth() == nil {
-		j.addReportedByOldRelease()
-	}
 	for _, c := range j.status.GetHealth().GetConcerns() {
 		reported := Concern{Kind: concern.Kind(c.Kind), Level: Warning, Text: c.Text, Node: c.NodeId, Group: c.Group, Move: c.Move}
 		if c.Problem {

@@ -7,7 +7,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
 )
 
@@ -32,7 +31,7 @@ func (j *judge) checkEtcds() {
 	fullest = fullest[:min(len(fullest), namedEtcdsMax)]
 	for _, e := range fullest {
 		j.add(Warning, concern.EtcdNearlyFull, "the virtual etcd %s has %s of %s, and refuses puts when it is full: %s",
-			e.Name, bytesize.Text(e.Bytes), bytesize.Text(e.MaxBytes), j.etcdRemedy(e)).Command = "flotilla etcd list " + e.Name
+			e.Name, bytesize.Text(e.Bytes), bytesize.Text(e.MaxBytes), etcdRemedy(e)).Command = "flotilla etcd list " + e.Name
 	}
 	// The status lacks the names of etcds that its reader may not read.
 	if count > len(fullest) {
@@ -44,12 +43,9 @@ func percentFull(e *flotillav1.EtcdSize) float64 {
 	return 100 * float64(e.Bytes) / float64(max(e.MaxBytes, 1))
 }
 
-func (j *judge) etcdRemedy(e *flotillav1.EtcdSize) string {
-	switch {
-	case e.KeepRevisions > 0:
+func etcdRemedy(e *flotillav1.EtcdSize) string {
+	if e.KeepRevisions > 0 {
 		return fmt.Sprintf("use `flotilla etcd set %s` to raise --max-bytes or to lower --keep-revisions from %d, or delete keys and compact it", e.Name, e.KeepRevisions)
-	case j.status.Level < protocol.Level8:
-		return fmt.Sprintf("run `etcdctl compact`, or `flotilla etcd set %s --max-bytes SIZE`", e.Name)
 	}
 	return fmt.Sprintf("compact it with `flotilla etcd set %s --keep-revisions N`, or raise --max-bytes", e.Name)
 }

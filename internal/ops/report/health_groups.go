@@ -4,20 +4,14 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
 // This file contains the checks of Judge that concern groups.
-
-// stalledAfter is the time without progress after which copies count as stalled. A node may need minutes to install a
-// large replica.
-const stalledAfter = 10 * time.Minute
 
 func (j *judge) checkLosses() {
 	for _, loss := range Losses(j.status) {
@@ -29,7 +23,7 @@ func (j *judge) checkLosses() {
 func (j *judge) checkLeaders() {
 	for _, g := range j.status.GetGroups() {
 		if g.LeaderNode != 0 {
-			if !g.Born && g.Shards > 0 && j.status.Health != nil {
+			if !g.Born && g.Shards > 0 {
 				j.add(Problem, concern.NotReady, "waiting for: the first shards of group %d", g.Id).Group = g.Id
 			}
 			continue
@@ -150,23 +144,5 @@ func (j *judge) checkTransactions() {
 		if IsTxnProblem(w) {
 			j.add(Problem, concern.TransactionsWait, "%s", TxnWaitText(j.status, w))
 		}
-	}
-}
-
-// checkStalledCopies warns if replicas are being copied, but make no progress. It stands in for a leader of the config
-// group of release 0.7.0 or earlier. Later ones report such stalls themselves, and know better what is none.
-func (j *judge) checkStalledCopies() {
-	for _, g := range j.status.GetGroups() {
-		isRecentLeader := func(n *flotillav1.NodeStatus) bool {
-			return n.Node.GetId() == g.LeaderNode && n.Protocol >= protocol.Level8
-		}
-		if g.Id == uint64(raft.ConfigGroup) && slices.ContainsFunc(j.status.GetNodes(), isRecentLeader) {
-			return
-		}
-	}
-	p := j.status.GetProgress()
-	if idle := milliseconds(p.GetIdleMs()); p.GetReplicasLeft() > 0 && idle >= stalledAfter {
-		j.add(Warning, concern.Stalled, "the copies of %s have made no progress for %s",
-			phrase.Count(p.ReplicasLeft, "replica"), RoughDuration(idle)).Command = "flotilla events"
 	}
 }

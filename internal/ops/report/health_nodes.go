@@ -121,8 +121,8 @@ func (j *judge) checkRevocations() {
 		}
 	}
 	if len(others) > 0 {
-		j.add(Warning, concern.Other, "certificates that are revoked at %s still work at %s: put the same revocation lists into --tls-ca on all nodes. "+
-			"Releases before 0.8.0 ignore them", strictest.GetNode().GetName(), joinNames(others))
+		j.add(Warning, concern.Other, "certificates that are revoked at %s still work at %s: put the same revocation lists into --tls-ca on all nodes",
+			strictest.GetNode().GetName(), joinNames(others))
 	}
 }
 

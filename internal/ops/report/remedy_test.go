@@ -5,25 +5,23 @@ import (
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 func TestTheRemedySaysWhetherWaitingHelps(t *testing.T) {
 	const now, hour = 1_000, 3_600_000
 	for name, test := range map[string]struct {
-		replicas, level uint32
-		replacedAt      int64
-		configLeader    uint64
-		want            string
+		replicas     uint32
+		replacedAt   int64
+		configLeader uint64
+		want         string
 	}{
-		"before the repair":    {3, protocol.Level7, hour, 1, ", or wait for the repair, which begins at 1970-01-01T01:00:00Z"},
-		"during the repair":    {3, protocol.Level7, now, 1, ", or wait until other nodes have the copies"},
-		"no config leader":     {3, protocol.Level7, 0, 0, "; nothing is repaired while the config group has no leader"},
-		"nine before level 8":  {9, protocol.Level7, 0, 1, "; below feature level 8, a group with 9 replicas cannot replace one"},
-		"nine from level 8 on": {9, protocol.Level8, hour, 1, ", or wait for the repair, which begins at 1970-01-01T01:00:00Z"},
+		"before the repair": {3, hour, 1, ", or wait for the repair, which begins at 1970-01-01T01:00:00Z"},
+		"during the repair": {3, now, 1, ", or wait until other nodes have the copies"},
+		"no config leader":  {3, 0, 0, "; nothing is repaired while the config group has no leader"},
+		"nine replicas":     {9, hour, 1, ", or wait for the repair, which begins at 1970-01-01T01:00:00Z"},
 	} {
 		s := clusterOf(test.replicas, slices.Repeat([]string{"up"}, int(test.replicas))...)
-		s.Level, s.Health, s.Groups[0].LeaderNode = test.level, &flotillav1.HealthFacts{NowMs: now}, test.configLeader
+		s.Health, s.Groups[0].LeaderNode = &flotillav1.HealthFacts{NowMs: now}, test.configLeader
 		s.Nodes[2].Node.State, s.Nodes[2].ReplacedAtMs = "down", test.replacedAt
 		s.Nodes = append(s.Nodes, &flotillav1.NodeStatus{Node: &flotillav1.Node{Id: 20, State: "up"}})
 		if got, want := SurvivalOf(s).ShortGroups[1].Remedy, "start node 3 (c) again"+test.want; got != want {

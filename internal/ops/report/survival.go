@@ -10,7 +10,6 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/zones"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -251,9 +250,6 @@ func RepairBegin(s *flotillav1.ClusterStatus, n *flotillav1.NodeStatus) string {
 	return timeText(n.ReplacedAtMs)
 }
 
-// fullReplicas is the number of replicas that leaves no room for a learner below feature level 8.
-const fullReplicas = 9
-
 // remedy tells the operator how a group gets its missing copies.
 func (c *statusIndex) remedy(g *flotillav1.GroupStatus, missingNodes int) string {
 	var down, maintained, behind, damaged, draining, repairTimes []string
@@ -292,8 +288,6 @@ func (c *statusIndex) remedy(g *flotillav1.GroupStatus, missingNodes int) string
 			phrase.Count(missingNodes, "new node"), joinNames(draining))
 	case missingNodes > 0:
 		return "start " + phrase.Count(missingNodes, "new node")
-	case len(down) > 0 && c.status.Replicas == fullReplicas && c.status.Level < protocol.Level8:
-		return fmt.Sprintf("start %s again; below feature level 8, a group with %d replicas cannot replace one", joinNames(down), fullReplicas)
 	case len(down) > 0 && !c.hasLeader[uint64(raft.ConfigGroup)]:
 		return fmt.Sprintf("start %s again; nothing is repaired while the config group has no leader", joinNames(down))
 	case len(down) > 0 && slices.Min(repairTimes) != "":
@@ -509,10 +503,9 @@ func (v Survival) ZoneWarning(s *flotillav1.ClusterStatus) string {
 }
 
 // weakZoneIsProblem reports whether ZoneWarning is a problem and not just a warning. That requires that the planner
-// can repair the weak zone, because restarts and upgrades wait until there are no problems. Below feature level 4,
-// the planner may run release 0.3.0, which does not repair weak zones.
+// can repair the weak zone, because restarts and upgrades wait until there are no problems.
 func (v Survival) weakZoneIsProblem(s *flotillav1.ClusterStatus) bool {
-	return v.repairable && s.GetLevel() >= protocol.Level4 && v.ZoneWarning(s) != ""
+	return v.repairable && v.ZoneWarning(s) != ""
 }
 
 // Shortage describes groups that lack the same number of copies.

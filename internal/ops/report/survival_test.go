@@ -55,12 +55,12 @@ func TestSurvival(t *testing.T) {
 		text     string
 		problems []string
 	}{
-		"three":       {clusterOf(3, "up", "up", "up"), "survives 1 more node failure", nil},
-		"five":        {clusterOf(5, "up", "up", "up", "up", "up"), "survives 2 more node failures", nil},
-		"one of one":  {clusterOf(1, "up"), "survives no node failure, because each group has 1 replica", nil},
-		"two of two":  {clusterOf(2, "up", "up"), "survives no node failure, because each group has 2 replicas", nil},
-		"old release": {clusterOf(0, "up", "up", "up"), "survives 1 more node failure", nil},
-		"no groups":   {&flotillav1.ClusterStatus{Groups: clusterOf(3, "up").Groups[:1]}, "", nil},
+		"three":        {clusterOf(3, "up", "up", "up"), "survives 1 more node failure", nil},
+		"five":         {clusterOf(5, "up", "up", "up", "up", "up"), "survives 2 more node failures", nil},
+		"one of one":   {clusterOf(1, "up"), "survives no node failure, because each group has 1 replica", nil},
+		"two of two":   {clusterOf(2, "up", "up"), "survives no node failure, because each group has 2 replicas", nil},
+		"unknown size": {clusterOf(0, "up", "up", "up"), "survives 1 more node failure", nil},
+		"no groups":    {&flotillav1.ClusterStatus{Groups: clusterOf(3, "up").Groups[:1]}, "", nil},
 		"one copy left": {clusterOf(3, "up"), "survives no further node failure: groups 1-3 have 1 of 3 copies",
 			[]string{"groups 1-3 have 1 of 3 copies, and another node failure may lose data: start 2 new nodes"}},
 		"one copy left, and a node that can take another": {changed(clusterOf(3, "up"), addNode("up")), "survives no further node failure: groups 1-3 have 1 of 3 copies",
@@ -204,7 +204,6 @@ func TestTheRemedyForAWeakZoneCanHelp(t *testing.T) {
 		"small zones":         {clusterOf(5, "up a", "up a", "up a", "up b", "up c"), nil, "a group: add nodes to the other zones"},
 	} {
 		s := test.status
-		s.Level = 7
 		if test.spare != nil {
 			s.Nodes = append(s.Nodes, &flotillav1.NodeStatus{Node: test.spare})
 		}
@@ -229,7 +228,6 @@ func TestOnlyARepairableZoneIsCheckedTwice(t *testing.T) {
 
 func TestAWeakZoneIsAProblemIfThePlannerCanRepairIt(t *testing.T) {
 	s := clusterOf(5, "up a", "up a", "up a", "up b", "up c")
-	s.Level = 4
 	// check checks that there is a weak zone. want is true if that must be a problem, and false if only a warning.
 	check := func(when string, want bool) {
 		t.Helper()
@@ -241,11 +239,8 @@ func TestAWeakZoneIsAProblemIfThePlannerCanRepairIt(t *testing.T) {
 	check("without a spare node", false)
 	s.Nodes = append(s.Nodes, &flotillav1.NodeStatus{Node: &flotillav1.Node{Id: 6, State: "up", Zone: "b"}})
 	check("with a spare node", true)
-	s.Level = 3
-	check("during an upgrade", false)
 
 	s = clusterOf(3, "up a", "up a", "up")
-	s.Level = 5
 	s.Health = new(flotillav1.HealthFacts)
 	add := func(zones ...string) {
 		for _, zone := range zones {
@@ -261,7 +256,6 @@ func TestAWeakZoneIsAProblemIfThePlannerCanRepairIt(t *testing.T) {
 	check("if half of the nodes have no zone", false)
 
 	s = clusterOf(3, "up a", "up b", "up c", "up a", "up a")
-	s.Level = 4
 	for _, g := range s.Groups[1:] {
 		g.Replicas = g.Replicas[:3]
 	}

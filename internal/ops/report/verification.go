@@ -118,7 +118,7 @@ type Verification struct {
 	Lost     []Loss    `json:"lost"`
 }
 
-// VerificationOf returns nil if the cluster is below feature level 5.
+// VerificationOf returns nil if the status says nothing about checks for damage.
 func VerificationOf(s *flotillav1.ClusterStatus) *Verification {
 	v := s.GetVerification()
 	if v == nil {

@@ -4,8 +4,6 @@ import (
 	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
-	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
 	"github.com/flotilla-kv/flotilla/internal/protocol/waits"
 )
 
@@ -34,14 +32,6 @@ func (c *statusIndex) notReadyReason(n *flotillav1.NodeStatus) string {
 			return w.Text
 		}
 	}
-	if c.status.Health != nil {
-		return ""
-	}
-	for _, line := range c.status.WaitingFor {
-		if reason, ok := storedtext.CutNode(line, n.Node.GetId(), n.Node.GetName()); ok {
-			return reason
-		}
-	}
 	return ""
 }
 
@@ -60,31 +50,4 @@ func (c *statusIndex) isExternal(node uint64, w *flotillav1.Wait) bool {
 		return true
 	}
 	return !slices.ContainsFunc(c.status.Groups, needsNode)
-}
-
-const readinessHidden = "an earlier release does not say whether nodes are ready while a move or an operation runs"
-
-// hidesReadiness reports whether a status of release 0.4.0 or earlier may leave out nodes that are not ready. Those
-// releases list them only if the cluster waits for nothing else.
-func hidesReadiness(s *flotillav1.ClusterStatus) bool {
-	return s.GetHealth() == nil && slices.ContainsFunc(s.GetWaitingFor(), storedtext.WaitsForWork)
-}
-
-// addReportedByOldRelease derives concerns from the text lines in a status of release 0.4.0 or earlier. Those lines
-// do not tell whether a move makes progress.
-func (j *judge) addReportedByOldRelease() {
-	if hidesReadiness(j.status) {
-		j.add(Problem, concern.NotReady, readinessHidden)
-	}
-	for _, w := range waits.OfCluster(j.status) {
-		switch {
-		case storedtext.WaitsForWork(w.Text) || IsWaitForMoreNodes(j.status, w):
-		case storedtext.IsFromNode(w.Text) || w.Kind == flotillav1.Wait_MORE_NODES || w.Kind == flotillav1.Wait_LEADER: // Other rules report these.
-		default:
-			j.add(Problem, concern.NotReady, "waiting for: %s", w.Text)
-		}
-	}
-	for _, warning := range j.status.GetWarnings() {
-		j.add(Warning, concern.Other, "%s", warning)
-	}
 }

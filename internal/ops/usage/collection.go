@@ -181,8 +181,6 @@ func (c *collection) take(node string, r *flotillav1.SampleUsageRequest, sample 
 
 func failureText(err error) string {
 	switch status.Code(err) {
-	case codes.Unimplemented:
-		return "runs a release before 0.7.0, which cannot sample keys"
 	case codes.ResourceExhausted:
 		return "is busy"
 	case codes.DeadlineExceeded, codes.Canceled:

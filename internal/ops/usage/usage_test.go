@@ -135,7 +135,6 @@ func TestAMovingShardCountsOnce(t *testing.T) {
 
 func TestMissingShardsAreNamed(t *testing.T) {
 	for failure, want := range map[codes.Code]string{
-		codes.Unimplemented:    "runs a release before 0.7.0, which cannot sample keys",
 		codes.Unavailable:      "cannot be reached",
 		codes.DeadlineExceeded: "did not answer in time",
 	} {

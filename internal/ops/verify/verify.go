@@ -3,7 +3,6 @@ package verify
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -79,10 +78,6 @@ type Progress struct {
 	Copies *report.Progress
 }
 
-// ErrTooOld means that the cluster cannot check its data yet.
-var ErrTooOld = errors.New("checks for damage need feature level 5: upgrade all nodes to release 0.5.0 or later, " +
-	"and run flotilla upgrade finish")
-
 // run is the state of one call of Run.
 type run struct {
 	Options
@@ -118,9 +113,10 @@ func Run(ctx context.Context, o Options, conns ...grpc.ClientConnInterface) (*Re
 }
 
 func (r *run) checkScope() error {
+	if err := protocol.CheckServing(r.status.Level); err != nil {
+		return err
+	}
 	switch {
-	case r.status.Level < protocol.Level5:
-		return ErrTooOld
 	case r.Node != 0 && r.node(r.Node) == nil:
 		return fmt.Errorf("there is no node %d: see flotilla node list", r.Node)
 	case r.Group != 0 && r.group(r.Group) == nil:

@@ -15,6 +15,7 @@ import (
 
 	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
@@ -32,7 +33,7 @@ type fakeCluster struct {
 }
 
 func newFakeCluster(groups int) *fakeCluster {
-	c := &fakeCluster{attempts: make(map[uint64]int), status: &v1.ClusterStatus{ClusterId: "c", Level: 5,
+	c := &fakeCluster{attempts: make(map[uint64]int), status: &v1.ClusterStatus{ClusterId: "c", Level: protocol.Highest,
 		Verification: new(v1.Verification), Nodes: []*v1.NodeStatus{{Node: &v1.Node{Id: 1, State: "up"}}}}}
 	c.compare = func(uint64, int) (v1.ReplicaVerdict_Kind, error) { return v1.ReplicaVerdict_EQUAL, nil }
 	for id := range uint64(groups) {
@@ -233,9 +234,9 @@ func TestWhatEndsARunEarly(t *testing.T) {
 		if _, err := Run(t.Context(), Options{}, c); !isRefusal(err) {
 			t.Errorf("without rights, Run returned %v, want a refusal", err)
 		}
-		c.status.Level = 4
-		if _, err := Run(t.Context(), Options{}, c); !errors.Is(err, ErrTooOld) || time.Since(began) > 5*time.Second {
-			t.Errorf("at level 4, Run returned %v after %v in all, want ErrTooOld within 5s", err, time.Since(began))
+		c.status.Level = protocol.Lowest
+		if _, err := Run(t.Context(), Options{}, c); err == nil || isRefusal(err) || time.Since(began) > 5*time.Second {
+			t.Errorf("before the cluster serves, Run returned %v after %v in all, want an error within 5s", err, time.Since(began))
 		}
 	})
 }

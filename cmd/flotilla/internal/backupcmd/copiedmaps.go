@@ -8,6 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/backup"
 	"github.com/flotilla-kv/flotilla/internal/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/mapcodec"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -38,6 +39,9 @@ func (c *copiedMaps) Map(ctx context.Context) (*shardmap.Map, error) {
 		}
 	}
 	m, err := admin.Call(ctx, c.operator, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{AnyHash: true})
+	if err == nil {
+		err = protocol.CheckServing(m.Level)
+	}
 	if err != nil {
 		return nil, err
 	}

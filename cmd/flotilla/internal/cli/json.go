@@ -26,8 +26,7 @@ type StatusJSON struct {
 	WaitingFor  []string    `json:"waiting_for"`
 	Warnings    []string    `json:"warnings"`
 	Advice      []string    `json:"advice"`
-	// Level is 0 if the responding node runs release 0.1.0, which does not report it.
-	Level uint32 `json:"level"`
+	Level       uint32      `json:"level"`
 	// TxnWaits lists the transactions that have waited for another group for at least a second.
 	TxnWaits []txnWaitJSON `json:"txn_waits"`
 	// BackedUp is the time of the last complete backup.
@@ -37,11 +36,10 @@ type StatusJSON struct {
 	// FailuresSurvived is the number of further node failures after which every group still has a majority. It is
 	// negative if a group has already lost its majority. FailuresPlanned is the same number with all replicas in
 	// place.
-	FailuresSurvived int `json:"failures_survived"`
-	FailuresPlanned  int `json:"failures_planned"`
-	// Verification is null below feature level 5.
-	Verification *report.Verification `json:"verification"`
-	Health       report.Health        `json:"health"`
+	FailuresSurvived int                  `json:"failures_survived"`
+	FailuresPlanned  int                  `json:"failures_planned"`
+	Verification     *report.Verification `json:"verification"`
+	Health           report.Health        `json:"health"`
 	// Progress is null if nothing is being copied.
 	Progress *report.Progress `json:"progress"`
 	// Pause is null unless copies are paused, and Cancellation is null unless all copies are cancelled.
@@ -105,7 +103,7 @@ type NodeJSON struct {
 	BusyCores   float32 `json:"busy_cores"`
 	MemoryBytes uint64  `json:"memory_bytes"`
 	UptimeMs    int64   `json:"uptime_ms"`
-	// Store is null if the node is down, or runs a release up to 0.4.0.
+	// Store is null if the node is down.
 	Store *report.Store `json:"store"`
 	// MaintenanceUntil is in RFC 3339. It is left out unless the node is in maintenance.
 	MaintenanceUntil string `json:"maintenance_until,omitempty"`

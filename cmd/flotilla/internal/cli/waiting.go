@@ -105,11 +105,11 @@ func (v *WaitView) Draw(details ...string) {
 // GetSteadyStatus returns the status. If it shows a problem that a leadership transfer can briefly cause, it is
 // requested once more.
 func GetSteadyStatus(ctx context.Context, g *Globals, _ []string) (*flotillav1.ClusterStatus, error) {
-	s, err := g.Cluster.StatusPreferringHealth(ctx)
+	s, err := g.Cluster.Status(ctx, false /* shards */)
 	if err != nil || !report.Judge(s, time.Now()).MayBeTransient() || tick.Sleep(ctx, report.RecheckDelay) != nil {
 		return s, err
 	}
-	return g.Cluster.StatusPreferringHealth(ctx)
+	return g.Cluster.Status(ctx, false /* shards */)
 }
 
 // AwaitStatus polls the status until the function findObstacles returns an empty list, or until the timeout has

@@ -39,7 +39,7 @@ snapshot: keys that are added or deleted meanwhile may be missing or included.
 
 To get the next page of a list with --limit, repeat the command with --after
 and the last key. Add --keys quoted if that key was printed in quotes. That
-works in both directions. --reverse needs feature level 6.`,
+works in both directions.`,
 		Example: `  flotilla scan user: --limit 20
   flotilla scan orders/ --reverse --limit 20
   flotilla scan orders/ --reverse --limit 20 --after orders/4711

@@ -48,7 +48,7 @@ the DECISION column.`,
 			}
 			events := response.Events
 			if people {
-				// Releases up to 0.6.0 only name the user.
+				// Events that releases up to 0.6.0 have stored only name the user.
 				events = slices.DeleteFunc(events, func(e *flotillav1.Event) bool { return !e.ByPerson && e.User == "" })
 				cli.SortClears(events)
 			}

@@ -86,9 +86,6 @@ func getUsage(ctx context.Context, cluster *admin.Client, q *flotillav1.GetUsage
 		func(ctx context.Context, stub flotillav1.UsageClient) (*flotillav1.UsageReport, error) {
 			return stub.GetUsage(ctx, q)
 		})
-	if errors.Is(err, admin.ErrUnknownCall) {
-		err = fmt.Errorf("usage needs a node of release 0.7.0 or later: %w", err)
-	}
 	if err != nil {
 		return usage.Report{}, err
 	}

@@ -13,7 +13,6 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
-	levels "github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
 func NewSlowCommand(g *cli.Globals) *cobra.Command {
@@ -45,11 +44,6 @@ a request has waited for its user's --max-rate does not count; see flotilla top.
 			if err != nil {
 				return err
 			}
-			for _, n := range s.Nodes {
-				if n.Version == levels.Release(levels.Lowest) {
-					fmt.Fprintf(c.ErrOrStderr(), "flotilla: node %d (%s) does not record slow requests, because its version is %s\n", n.Node.GetId(), n.Node.GetName(), n.Version)
-				}
-			}
 			slow := s.Slow
 			if limit > 0 {
 				slow = slow[max(0, len(slow)-limit):]
@@ -76,7 +70,7 @@ type SlowJSON struct {
 	Protocol   string `json:"protocol"` // "redis" or "grpc"
 	Client     string `json:"client"`
 	ClientName string `json:"client_name"`
-	// User is empty if the client has none, or if its node runs a release before 0.7.0.
+	// User is empty if the client has none.
 	User    string `json:"user"`
 	Command string `json:"command"`
 	// Key holds the first 128 bytes of the key. It is empty if the request has no key.

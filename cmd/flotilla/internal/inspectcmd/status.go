@@ -207,7 +207,7 @@ func nextLevel(s *flotillav1.ClusterStatus) uint32 {
 			next = min(next, n.Protocol)
 		}
 	}
-	if s.Level == 0 || len(s.Nodes) == 0 || next <= s.Level {
+	if len(s.Nodes) == 0 || next <= s.Level {
 		return 0
 	}
 	return next

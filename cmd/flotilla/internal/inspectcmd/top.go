@@ -171,8 +171,6 @@ func (o topOptions) sampleNode(ctx context.Context, conns *admin.Nodes, n *floti
 	switch status.Code(err) {
 	case codes.OK:
 		return sample, nil
-	case codes.Unimplemented:
-		return nil, fmt.Errorf("the version of %s does not support flotilla top", n.Name)
 	case codes.Unavailable: // The node may be down, or may have refused a connection beyond the user's limit.
 		return nil, fmt.Errorf("%s does not answer at %s: %w", n.Name, n.Addr, refusals.Plain(err))
 	case codes.DeadlineExceeded:

@@ -25,16 +25,12 @@ func newListCommand[J any](g *cli.Globals, shortHelp string, get func(context.Co
 	return cli.WithOutput(g, &cobra.Command{Use: "list", Short: shortHelp}, get, selectPart, printText)
 }
 
-func getGroups(ctx context.Context, g *cli.Globals, _ []string) (*flotillav1.ClusterStatus, error) {
+func getStatus(ctx context.Context, g *cli.Globals, _ []string) (*flotillav1.ClusterStatus, error) {
 	return g.Cluster.Status(ctx, false /* shards */)
 }
 
-func getVersions(ctx context.Context, g *cli.Globals, _ []string) (*flotillav1.ClusterStatus, error) {
-	return g.Cluster.StatusWithVersions(ctx)
-}
-
 func NewNodeCommand(g *cli.Globals) *cobra.Command {
-	list := newListCommand(g, "List the nodes with their addresses, replicas and versions", getVersions,
+	list := newListCommand(g, "List the nodes with their addresses, replicas and versions", getStatus,
 		func(s *flotillav1.ClusterStatus) any { return report.ConvertAll(s.Nodes, cli.ToNodeJSON) },
 		func(out io.Writer, s *flotillav1.ClusterStatus) error {
 			return inspectcmd.PrintNodes(out, s.Nodes, true /* withDetails */)
@@ -48,7 +44,7 @@ LEVEL is the one that its files are prepared for; see "flotilla upgrade".`
 }
 
 func NewGroupCommand(g *cli.Globals) *cobra.Command {
-	list := newListCommand(g, "List the groups, their leaders and replicas", getGroups,
+	list := newListCommand(g, "List the groups, their leaders and replicas", getStatus,
 		func(s *flotillav1.ClusterStatus) any { return report.ConvertAll(s.Groups, cli.ToGroupJSON) },
 		func(out io.Writer, s *flotillav1.ClusterStatus) error { return inspectcmd.PrintGroups(out, s.Groups) })
 	return cli.NewParentCommand("group", "List, add, remove and recover Raft groups",

@@ -22,9 +22,6 @@ import (
 // replicasMax limits the replicas of a group.
 const replicasMax = 9
 
-const fullGroupsWarning = "below feature level 8, a group with 9 replicas cannot replace one, so the cluster cannot drain a node or " +
-	"rebuild a lost one; to allow that, upgrade it, or run: flotilla settings set replicas 7"
-
 func NewInitCommand(g *cli.Globals) *cobra.Command {
 	request := new(flotillav1.InitRequest)
 	var replaceAfter, timeout time.Duration
@@ -92,14 +89,14 @@ It fails if that cluster has another name than --cluster-name.`,
 				g.Order.Cluster = cluster
 				fmt.Fprintf(c.OutOrStdout(), "cluster %s\n", cluster)
 				warnOfExistingCluster(ctx, c, g, sharding, request.ClusterName)
-				warnOfLowLevel(ctx, c, g, request.Replicas)
+				warnOfLowLevel(ctx, c, g)
 				return nil
 			}
 			// The server first searches for other nodes, which takes seconds if some are down. Another server would
 			// refuse the request during that time. So the first one in --server gets the whole timeout, which is
 			// usually divided among them.
 			response, err := admin.CallService(c.Context(), &g.Cluster, admin.CallTimeout, flotillav1.NewClusterClient, func(ctx context.Context, cluster flotillav1.ClusterClient) (*flotillav1.InitResponse, error) {
-				return admin.Init(ctx, cluster, request)
+				return cluster.Init(ctx, request)
 			})
 			if err != nil {
 				return err
@@ -109,8 +106,7 @@ It fails if that cluster has another name than --cluster-name.`,
 			if response.Warning != "" {
 				fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: %s\n", response.Warning)
 			}
-			warnOfMissingName(c, request.ClusterName, response.ClusterName)
-			warnOfLowLevel(c.Context(), c, g, request.Replicas)
+			warnOfLowLevel(c.Context(), c, g)
 			return nil
 		},
 	}
@@ -149,27 +145,19 @@ func warnOfExistingCluster(ctx context.Context, c *cobra.Command, g *cli.Globals
 // warnOfLowLevel warns if the cluster's feature level is below this build's. The command checks that itself, because
 // the node that has created the cluster may be the one with the earlier release. It ignores a failed status request,
 // because init has succeeded.
-func warnOfLowLevel(ctx context.Context, c *cobra.Command, g *cli.Globals, replicas uint32) {
+func warnOfLowLevel(ctx context.Context, c *cobra.Command, g *cli.Globals) {
 	s, err := g.Cluster.Status(ctx, false /* shards */)
-	if err != nil {
-		return
-	}
-	level := max(protocol.Lowest, s.Level)
-	if level < protocol.Highest {
+	if err == nil && s.Level < protocol.Highest {
 		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: the cluster has feature level %d, although this release supports level %d: "+
-			"upgrade the nodes that have an earlier release, then run: flotilla upgrade finish\n", level, protocol.Highest)
-	}
-	if level < protocol.Level8 && replicas == replicasMax {
-		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: %s\n", fullGroupsWarning)
+			"upgrade the nodes that have an earlier release, then run: flotilla upgrade finish\n", s.Level, protocol.Highest)
 	}
 }
 
-// warnOfMissingName warns if the cluster has no name although one was given: it existed already, or has nodes of an
-// earlier release.
+// warnOfMissingName warns if the cluster has no name although one was given, because it existed already.
 func warnOfMissingName(c *cobra.Command, wanted, actual string) {
 	if wanted != "" && actual == "" {
 		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: the cluster has no name, so it accepts any: "+
-			"once any upgrade is finished, run: flotilla settings set cluster-name %s\n", wanted)
+			"run: flotilla settings set cluster-name %s\n", wanted)
 	}
 }
 

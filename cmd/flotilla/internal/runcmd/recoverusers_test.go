@@ -17,9 +17,9 @@ func TestOnlyNewerUsersBelowLevel9AreLeftToTheOperator(t *testing.T) {
 		recoveredLast raft.Index
 		want          string
 	}{
-		{protocol.Level8, 19, "--delete-others"},
-		{protocol.Level8, 20, ""},
-		{protocol.Level8, 0, "may be older or newer"},
+		{protocol.Serving, 19, "--delete-others"},
+		{protocol.Serving, 20, ""},
+		{protocol.Serving, 0, "may be older or newer"},
 		{protocol.Level9, 19, "applies them when it starts"},
 	} {
 		var out strings.Builder

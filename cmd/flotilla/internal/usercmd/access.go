@@ -14,7 +14,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
-	"github.com/flotilla-kv/flotilla/internal/backup/rights"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -115,24 +114,6 @@ func getAccess(ctx context.Context, g *cli.Globals, _ []string) (AccessJSON, err
 // refusedClients returns the clients that are refused if rights are enforced.
 func (a AccessJSON) refusedClients() []clientJSON {
 	return slices.DeleteFunc(slices.Clone(a.Clients), func(c clientJSON) bool { return c.Problem == "" })
-}
-
-// withoutOptionalProblems drops the refused clients that lack only rights that their backups or restores can do without.
-// Nodes up to release 0.7.0 record such rights as needed. If the users cannot be read, it drops none.
-func withoutOptionalProblems(ctx context.Context, g *cli.Globals, refused []clientJSON) []clientJSON {
-	if !slices.ContainsFunc(refused, clientJSON.usesBackups) {
-		return refused
-	}
-	response, _ := admin.CallAccess(rights.Optional(ctx), &g.Cluster, flotillav1.AccessClient.GetUsers, new(flotillav1.GetUsersRequest))
-	users := rights.UsersOf(response)
-	return slices.DeleteFunc(refused, func(c clientJSON) bool {
-		i := slices.IndexFunc(users, func(u rights.User) bool { return u.Name == c.Name && !u.IsUnchanged })
-		return i >= 0 && c.usesBackups() && users[i].MeetsNeedsOfBackups(c.Needs)
-	})
-}
-
-func (c clientJSON) usesBackups() bool {
-	return slices.Contains(c.Needs, "flotilla|backup") || slices.Contains(c.Needs, "flotilla|restore")
 }
 
 // refusalsShownMax limits the refusals in the text output.
@@ -247,7 +228,7 @@ func checkEnforce(ctx context.Context, g *cli.Globals, out io.Writer, force bool
 	if err := printClients(out, a); err != nil || force {
 		return err
 	}
-	if n := len(withoutOptionalProblems(ctx, g, a.refusedClients())); n > 0 {
+	if n := len(a.refusedClients()); n > 0 {
 		return fmt.Errorf("nothing was changed, because %s would be refused: give the rights with flotilla user set, or use --force", phrase.Count(n, "client"))
 	}
 	if len(a.SilentNodes) > 0 {

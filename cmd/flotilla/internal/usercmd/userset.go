@@ -18,13 +18,11 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
-	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/ops/userfile"
-	levels "github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
@@ -200,7 +198,7 @@ func (s *userSetter) load(ctx context.Context, stdin io.Reader) error {
 	if err != nil && (s.deleteOthers || !admin.IsDenied(err)) {
 		return err
 	}
-	if err := s.checkAgainstCluster(ctx, changes, before); err != nil {
+	if err := s.checkAgainstCluster(changes, before); err != nil {
 		return fmt.Errorf("--file %s: %w; nothing was changed", s.file, err)
 	}
 	ownName := s.g.Cluster.UserName()
@@ -263,10 +261,9 @@ func (s *userSetter) delete(ctx context.Context, names []string) error {
 
 // checkAgainstCluster finds the changes that the cluster would refuse, before it has accepted others. The list of users
 // is empty if the caller may not read it.
-func (s *userSetter) checkAgainstCluster(ctx context.Context, changes []userfile.Change, before userList) error {
-	count, setsLimit := len(before.all), false
+func (s *userSetter) checkAgainstCluster(changes []userfile.Change, before userList) error {
+	count := len(before.all)
 	for _, c := range changes {
-		setsLimit = setsLimit || slices.ContainsFunc(c.Rules, isPositiveLimit)
 		if _, exists := before.search(c.Name); exists || len(before.all) == 0 {
 			continue
 		}
@@ -284,20 +281,7 @@ func (s *userSetter) checkAgainstCluster(ctx context.Context, changes []userfile
 	if count > limits.UsersMax {
 		return fmt.Errorf("the cluster would have %d users, and allows %d", count, limits.UsersMax)
 	}
-	if !setsLimit {
-		return nil
-	}
-	m, err := s.g.Cluster.Map(ctx)
-	if err == nil && m.Level < levels.Level7 {
-		return errors.New(access.LimitLevelRefusal)
-	}
-	return err
-}
-
-func isPositiveLimit(rule string) bool {
-	_, text, _ := strings.Cut(rule, "=")
-	value, _ := access.ParseLimit(text)
-	return access.IsLimitRule(rule) && value > 0
+	return nil
 }
 
 // search returns the index of a user. The list is sorted by name.
@@ -345,9 +329,6 @@ func (s *userSetter) send(ctx context.Context, c userfile.Change, isLast bool) e
 	response, err := changeAccess(ctx, s.g,
 		&flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_SetUser{SetUser: set}, Confirm: isLast})
 	s.unconfirmed = response.GetUnconfirmedNodes()
-	if err != nil && storedtext.LacksUserLimits(err.Error()) {
-		return errors.New(access.LimitLevelRefusal)
-	}
 	return err
 }
 
