@@ -25,7 +25,7 @@ func (l *Loader) check(ctx context.Context, m *shardmap.Map) (restored bool, err
 	restored, err = l.StepAll(ctx, m, flotillav1.CloseRequest_CHECK)
 	switch {
 	case restored:
-		return true, wrapClosedError(l.openAll(ctx, m), l.closureName)
+		return true, wrapClosedError(l.openAll(ctx, m), l.closedFor)
 	case errors.Is(err, ErrRefused):
 		// An earlier attempt may have closed some groups, while clients wrote to the others.
 		return false, l.reopenAndRefuse(ctx, m, err)
@@ -89,7 +89,7 @@ func NewCloser(ctx context.Context, name string, cluster Cluster) (*Loader, *sha
 
 // CloserOf is NewCloser for a caller that has a map.
 func CloserOf(name string, cluster Cluster, m *shardmap.Map) *Loader {
-	return &Loader{cluster: cluster, m: m, clusterID: m.ClusterID, closureName: name, groups: make(map[raft.GroupID]*replicas)}
+	return &Loader{cluster: cluster, m: m, clusterID: m.ClusterID, closedFor: name, groups: make(map[raft.GroupID]*replicas)}
 }
 
 // closedError is the error of a restore that leaves the cluster closed.
@@ -159,7 +159,7 @@ func (l *Loader) Step(ctx context.Context, id raft.GroupID,
 	q *flotillav1.CloseRequest) (response *flotillav1.LoadResponse, err error) {
 	q.ClusterId = l.clusterID
 	q.Group = uint64(id)
-	q.Backup = l.closureName
+	q.Backup = l.closedFor
 	err = l.replicasOf(id).tryEach(ctx, func(leader flotillav1.BackupClient) error {
 		ctx, cancel := context.WithTimeout(ctx, CallTimeout)
 		defer cancel()

@@ -11,8 +11,8 @@
 //   - A slice is a set of source shards and target shards that cover the same keys. The two clusters may have
 //     different numbers of shards, so one side of a slice has a single shard, and the other has one or more.
 //   - A cluster is closed during a restore or an import, as a standby, and while it is frozen. A closed cluster refuses
-//     clients, except that an import allows reads. A closure says why a group is closed, and under which name. A step
-//     is a request that checks or changes a closure. A load is a request that writes keys into a shard.
+//     clients, except that an import allows reads. A closed state says why a group is closed, and under which name. A step
+//     is a request that checks or changes a closed state. A load is a request that writes keys into a shard.
 //   - A primary is a cluster that archives, and a standby is a cluster that follows the archive.
 //   - To freeze a cluster is to close it with its keys, so that a successor misses no write.
 //   - To hold a clock is to keep a closed cluster's time from passing a limit, so that no key expires early.

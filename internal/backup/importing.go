@@ -87,7 +87,7 @@ func importCheckRequest() *flotillav1.CloseRequest {
 
 // isImport reports whether a response comes from a group that is closed for this import.
 func (l *Loader) isImport(response *flotillav1.LoadResponse) bool {
-	return response.GetClosure().GetName() == l.closureName && response.GetClosure().GetReason() == flotillav1.Closure_IMPORT
+	return response.GetClosure().GetName() == l.closedFor && response.GetClosure().GetReason() == flotillav1.Closure_IMPORT
 }
 
 // checkEach sends importCheckRequest to each group, and returns the responses, including refusals. The response of the

@@ -53,7 +53,7 @@ func (b *RebuiltCluster) loadAll(ctx context.Context, cluster Cluster, progress 
 	if err != nil {
 		return Contents{}, err
 	}
-	l.closureName = b.Name
+	l.closedFor = b.Name
 	l.writeMeter.estimatedBytes = b.bytes
 	if err := l.eachSlice(ctx, l.restoreSlice); err != nil {
 		return l.restored, err
@@ -99,8 +99,8 @@ type Loader struct {
 	// sharding is that of the target cluster. The source has the same hash.
 	sharding shardmap.Sharding
 	source   *RebuiltCluster
-	// closureName is the name under which the cluster is closed, or "" if it stays open.
-	closureName string
+	// closedFor is the name under which the cluster is closed, or "" if it stays open.
+	closedFor string
 	// selection selects the keys to restore. nil means all keys.
 	selection *KeySelection
 	// writeMeter tracks progress, with one part for each slice.
@@ -395,7 +395,7 @@ func (l *Loader) Load(ctx context.Context, shard shardmap.ShardID, q *flotillav1
 		q.ClusterId = l.clusterID
 		q.Group = group
 		q.Shard = uint32(shard)
-		q.Backup = l.closureName
+		q.Backup = l.closedFor
 		response, err := leader.Load(ctx, q)
 		return response.GetCode(), ResponseError(response, err)
 	})

@@ -49,8 +49,8 @@ func CheckWritable(ctx context.Context, cluster Cluster, m *shardmap.Map) error 
 		return nil
 	}
 	// The node's replica may be behind, so ask the leaders.
-	closure, err := FirstClosure(ctx, cluster)
-	if closure != nil {
+	closedState, err := FirstClosedState(ctx, cluster)
+	if closedState != nil {
 		return errors.New("the cluster takes no writes, because it is frozen, a standby, or in a restore or an import: see flotilla status")
 	}
 	return err

@@ -47,8 +47,8 @@ func (l *Loader) decideAbandon(ctx context.Context, m *shardmap.Map) (restored b
 	if err != nil && !errors.Is(err, ErrRefused) {
 		return false, err
 	}
-	closure := checkResponse.GetClosure()
-	isDeciderClosed := closure != nil && closure.GetName() == l.closureName && closure.GetReason() == flotillav1.Closure_RESTORE
+	closedState := checkResponse.GetClosure()
+	isDeciderClosed := closedState != nil && closedState.GetName() == l.closedFor && closedState.GetReason() == flotillav1.Closure_RESTORE
 	restored, checkErr := l.StepAll(ctx, m, flotillav1.CloseRequest_CHECK)
 	hasCheckFailed := checkErr != nil && !errors.Is(checkErr, ErrRefused)
 	if restored || !isDeciderClosed || hasCheckFailed {

@@ -33,7 +33,7 @@ var otherTextMatches = map[string][]string{
 		"internal/ops/admin/kv.go:Explain",
 		"internal/ops/admin/probe.go:probeTLS",
 		"internal/ops/debugbundle/redact.go:dataStart",
-		"internal/backup/importer/survey.go:refusesAccess",
+		"internal/backup/importer/discover.go:refusesAccess",
 		"node/internal/security/trust.go:findMismatch",
 		"raft/statestore/internal/pebblefiles/texts.go:failedFile",
 		"raft/statestore/internal/pebblefiles/texts.go:failedFileIn",

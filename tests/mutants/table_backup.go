@@ -276,7 +276,7 @@ func slipMutants() []*mutant {
 			name:   "slip-closed-cluster-takes-location",
 			breaks: "a cluster that cannot be backed up does not take over a backup location",
 			changes: in("internal/backup/backupjob/guards.go",
-				"case closure == nil:", "case closure.GetReason() != flotillav1.Closure_FREEZE:"),
+				"case closedState == nil:", "case closedState.GetReason() != flotillav1.Closure_FREEZE:"),
 			killers: by(tool, "TestTheWrongClusterDoesNotTakeALocationOver"),
 		},
 		{

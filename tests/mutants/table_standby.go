@@ -255,7 +255,7 @@ func successionMutants() []*mutant {
 		{
 			name:    "restore-resumes-at-another-time",
 			breaks:  "an interrupted restore resumes at the time that it chose first",
-			changes: in("cmd/flotilla/internal/backupcmd/restorepoint.go", "m.interrupted = closure.GetName()", ""),
+			changes: in("cmd/flotilla/internal/backupcmd/restorepoint.go", "m.interrupted = closedState.GetName()", ""),
 			killers: by(commands, "TestAnInterruptedRestoreKeepsItsTime"),
 		},
 		{

@@ -73,7 +73,7 @@ func waitFollowed(t *testing.T, standby *processes.Cluster) {
 	t.Helper()
 	began := time.Now()
 	wait.For(t, "the standby has caught up", func() bool {
-		closure, _ := report.ClusterClosure(standby.Status(), time.Now())
+		closure, _ := report.ClosedStateOfCluster(standby.Status(), time.Now())
 		return closure.Lag > 0 && closure.Lag < time.Since(began)
 	})
 }

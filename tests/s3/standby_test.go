@@ -108,7 +108,7 @@ func TestAStandbyFollowsThroughABucket(t *testing.T) {
 			p.set(func() { p.decide = func(*http.Request) fault { return faultDisconnect } })
 			began := time.Now().UnixMilli()
 			wait.For(t, "the follower reports that it lacks some records", func() bool {
-				closure, _ := backup.FirstClosure(t.Context(), standbyNode)
+				closure, _ := backup.FirstClosedState(t.Context(), standbyNode)
 				return closure.GetReported()-max(began, closure.GetReached()) > 3*time.Second.Milliseconds()
 			})
 			p.set(func() { p.decide = nil })
@@ -124,7 +124,7 @@ func TestAStandbyFollowsThroughABucket(t *testing.T) {
 			injectFault()
 			healedAt := time.Now().UnixMilli()
 			wait.For(t, "the standby has caught up", func() bool {
-				closure, _ := backup.FirstClosure(t.Context(), standbyNode)
+				closure, _ := backup.FirstClosedState(t.Context(), standbyNode)
 				return closure.GetReached() > healedAt && closure.GetUntil() > 1
 			})
 		}

@@ -65,7 +65,7 @@ func TestAnImportHasTheClusterToItself(t *testing.T) {
 		ctx, began, redis := t.Context(), time.Now(), goredis.DialNode(t, c.Cluster.Cluster, 0)
 		target, err := backup.CloseForImport(ctx, backupNodes{c}, "import", began.Add(-backup.ClockMargin).UnixMilli())
 		mustSucceed(t, err)
-		if closure, err := backup.FirstClosure(ctx, backupNodes{c}); closure.GetReason() != flotillav1.Closure_IMPORT {
+		if closure, err := backup.FirstClosedState(ctx, backupNodes{c}); closure.GetReason() != flotillav1.Closure_IMPORT {
 			t.Errorf("the cluster's closure is %v (error %v), want the reason IMPORT", closure, err)
 		}
 		w := target.Writer(ctx)

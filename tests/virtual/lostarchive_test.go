@@ -39,7 +39,7 @@ func (r *regions) moveFiles(from, to string) {
 }
 
 func (r *regions) abandon(archive backup.Location, acceptLoss bool) error {
-	closure, err := backup.FirstClosure(r.t.Context(), backupNodes{r.standby})
+	closure, err := backup.FirstClosedState(r.t.Context(), backupNodes{r.standby})
 	if err != nil || closure == nil {
 		return err
 	}

@@ -97,7 +97,7 @@ func TestLongAStandbyIsGivenUp(t *testing.T) {
 		r.startArchive(r.primary)
 		follower := r.startFollower()
 		r.waitCaughtUp()
-		closure, err := backup.FirstClosure(ctx, backupNodes{r.standby})
+		closure, err := backup.FirstClosedState(ctx, backupNodes{r.standby})
 		if err != nil || closure.GetReason() != flotillav1.Closure_FOLLOW {
 			t.Fatalf("the standby's closure is %v (error %v), want the reason FOLLOW", closure, err)
 		}

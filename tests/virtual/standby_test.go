@@ -137,7 +137,7 @@ func (r *regions) countPrinted(text string) int {
 }
 
 func (r *regions) lag() time.Duration {
-	closure, _ := report.ClusterClosure(r.standby.Status(), time.Now())
+	closure, _ := report.ClosedStateOfCluster(r.standby.Status(), time.Now())
 	return closure.Lag
 }
 
@@ -415,7 +415,7 @@ func TestAFollowerRepairsItsStandby(t *testing.T) {
 
 		m := r.standby.Map()
 		shard, group := r.standby.Locate("stray")
-		closure, err := backup.FirstClosure(ctx, backupNodes{r.standby})
+		closure, err := backup.FirstClosedState(ctx, backupNodes{r.standby})
 		mustSucceed(t, err)
 		q := &flotillav1.LoadRequest{ClusterId: m.GetClusterId(), Group: group, Shard: uint32(shard),
 			Backup:  closure.GetName(),

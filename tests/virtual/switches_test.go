@@ -302,7 +302,7 @@ func (d *switchRun) tryWrite(key string) {
 }
 
 func (d *switchRun) standbyIsOpen() bool {
-	closure, err := backup.FirstClosure(d.t.Context(), backupNodes{d.standby})
+	closure, err := backup.FirstClosedState(d.t.Context(), backupNodes{d.standby})
 	mustSucceed(d.t, err)
 	return closure == nil
 }

@@ -63,7 +63,7 @@ func TestAnAbandonedStandbyHasNotTakenOver(t *testing.T) {
 		if err := takeOver.wait(); !strings.Contains(fmt.Sprint(err), "is claimed for the standby") {
 			t.Errorf("an interrupted take-over ended with %v, want a note that the location is claimed", err)
 		}
-		closure, err := backup.FirstClosure(ctx, backupNodes{r.standby})
+		closure, err := backup.FirstClosedState(ctx, backupNodes{r.standby})
 		mustSucceed(t, err)
 		mustSucceed(t, backup.Abandon(ctx, closure.GetName(), backupNodes{r.standby}))
 		if err := r.takeOver(true /* acceptLoss */).wait(); !strings.Contains(fmt.Sprint(err), "was abandoned") {

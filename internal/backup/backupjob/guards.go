@@ -120,13 +120,13 @@ func (w *lostShardsWatch) check(ctx context.Context) {
 func (b *Creation) checkTakeOver(ctx context.Context, s *flotillav1.ClusterStatus) error {
 	problem := ""
 	for _, g := range s.GetGroups() {
-		switch closure := g.GetClosure(); {
-		case closure == nil:
-		case closure.GetReason() == flotillav1.Closure_FREEZE:
+		switch closedState := g.GetClosure(); {
+		case closedState == nil:
+		case closedState.GetReason() == flotillav1.Closure_FREEZE:
 			problem = "is frozen"
 		default:
 			return fmt.Errorf("nothing was changed: this cluster cannot be backed up while it is a standby, or during "+
-				"a restore or an import (%s). A standby is opened with flotilla take-over", closure.GetName())
+				"a restore or an import (%s). A standby is opened with flotilla take-over", closedState.GetName())
 		}
 	}
 	if b.Options.AcceptLoss || backup.IsReplaced(ctx, b.Repository, s.GetClusterId()) { // backup.Create checks a replaced cluster itself.

@@ -136,7 +136,7 @@ func (a *applier) tryCommit(ctx context.Context, steps []step) error {
 	next := a.position
 	oldVersion := a.position.version
 	next.ID = start.ID
-	next.Time = a.gauge.read(time.Now()).sourceTime
+	next.Time = a.lagMeter.read(time.Now()).sourceTime
 	next.HasPending = a.queue.hasMore(len(steps))
 	a.hasAnnounced = false
 	next.Servers = a.knownServers()
@@ -189,7 +189,7 @@ func (a *applier) reload(ctx context.Context) (err error) {
 		return errOtherImporter
 	}
 	a.im.commands.Add(a.queue.drop(a.position.Offset))
-	a.gauge.apply(a.position.Offset)
+	a.lagMeter.apply(a.position.Offset)
 	wakeup.Send(a.appliedSignal)
 	return nil
 }

@@ -14,7 +14,6 @@
 //   - The base of an AOF is its RDB part, and its logs are the commands after the base.
 //   - A dump is an RDB file in memory. A spare is a copy that stays on disk in case the import dies (spare.go).
 //   - A fork is a failover to a replica that lacks the last writes of its master.
-//   - To survey is to query all servers of the source that can be found.
 //
 // # The copy
 //

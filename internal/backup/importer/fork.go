@@ -42,8 +42,8 @@ func checkForks(masters []*master, positions []position) error {
 	return summarize(forks)
 }
 
-// findFork returns the forkError of the first promoted replica in a survey that lacks writes of a position.
-func findFork(results []surveyResult, p position) error {
+// findFork returns the forkError of the first promoted replica in results that lacks writes of a position.
+func findFork(results []serverInfo, p position) error {
 	for _, server := range results {
 		if server.err == nil && server.info["role"] == "master" && server.checkMayReplace(p) == nil && server.missingBytes(p) > 0 {
 			return server.checkFork(p)

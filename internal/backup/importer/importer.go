@@ -110,7 +110,7 @@ func (im *Import) Status() Status {
 	defer im.mu.Unlock()
 	s := Status{Stage: im.stage, Done: im.done.Load(), Total: im.total.Load(), Commands: im.commands.Load()}
 	for _, stream := range im.streams {
-		r := stream.gauge.read(time.Now())
+		r := stream.lagMeter.read(time.Now())
 		s.Lag = max(s.Lag, r.lag)
 		isSmaller := r.backlog != 0 && r.backlog < s.Backlog
 		if s.Backlog == 0 || isSmaller {

@@ -100,10 +100,10 @@ func (im *Import) checkOtherCopy(ctx context.Context, source remote.Server, posi
 		// There is nothing to check. Imports from files and imports by release 0.4.0 record no servers.
 		return "", nil
 	}
-	results := survey(ctx, source, positions)
+	results := discoverServers(ctx, source, positions)
 	for _, p := range positions {
 		// Only masters count evictions, although their replicas delete the same keys.
-		hasEvicted := func(server surveyResult) bool {
+		hasEvicted := func(server serverInfo) bool {
 			return server.err == nil && server.info["role"] == "master" && (server.hasHistory(p.ID) || server.runID() == p.Evictions.Server) &&
 				im.countEvictions(p.Evictions, server.master).check(server.master) != nil
 		}
@@ -118,7 +118,7 @@ func (im *Import) checkOtherCopy(ctx context.Context, source remote.Server, posi
 			return "", fmt.Errorf("%s: the source (%s) does not answer, or may have lost them",
 				onlyCopy, strings.ReplaceAll(p.Servers, " ", ", "))
 		}
-		if !slices.ContainsFunc(results, func(server surveyResult) bool { return server.err == nil && p.isHeldBy(server) }) {
+		if !slices.ContainsFunc(results, func(server serverInfo) bool { return server.err == nil && p.isHeldBy(server) }) {
 			refusal = results[holderIndex].err.Error()
 		}
 	}
@@ -126,7 +126,7 @@ func (im *Import) checkOtherCopy(ctx context.Context, source remote.Server, posi
 }
 
 // isHeldBy reports whether a server seems to have the data of a position, or a later state of it.
-func (p *position) isHeldBy(server surveyResult) bool {
+func (p *position) isHeldBy(server serverInfo) bool {
 	isRemembered := p.remembers(server.addr)
 	if server.err != nil {
 		// Without credentials, we only know that the server runs, and what the import has recorded.
@@ -181,7 +181,7 @@ func (im *Import) markEnded(ctx context.Context, positions []position, onlyCopy 
 func (im *Import) markLost(ctx context.Context, masters []*master, positions []position) (lost bool) {
 	for _, m := range masters[:min(len(masters), len(positions))] {
 		p := positions[m.index]
-		if p.remembers(m.server.Addr) && !p.isHeldBy(surveyResult{master: m, addr: m.server.Addr}) {
+		if p.remembers(m.server.Addr) && !p.isHeldBy(serverInfo{master: m, addr: m.server.Addr}) {
 			lost = true
 			if !p.MayBeOnlyCopy {
 				p.MayBeOnlyCopy = true

@@ -145,8 +145,8 @@ func (im *Import) checkReplace(ctx context.Context, masters []*master) error {
 	err = checkLayout(masters, positions)
 	for i := 0; i < len(masters) && err == nil; i++ {
 		if i < len(im.streams) {
-			// Prefer the gauge's time, because the position's time does not advance while the source is idle.
-			if reading := im.streams[i].gauge.read(time.Now()); !reading.isEstimate {
+			// Prefer the lagMeter's time, because the position's time does not advance while the source is idle.
+			if reading := im.streams[i].lagMeter.read(time.Now()); !reading.isEstimate {
 				positions[i].Time = max(positions[i].Time, reading.sourceTime)
 			}
 		}
@@ -181,7 +181,7 @@ func (im *Import) runStreams(ctx context.Context, masters []*master, resumeAt []
 		if resumeAt != nil {
 			age := time.Duration(m.sample.sourceTime-resumeAt[i].Time) * time.Millisecond
 			s.start = resumeAt[i].point()
-			s.gauge.lastAppliedSample = sample{sourceTime: resumeAt[i].Time, localTime: m.sample.localTime.Add(-age)}
+			s.lagMeter.lastAppliedSample = sample{sourceTime: resumeAt[i].Time, localTime: m.sample.localTime.Add(-age)}
 			s.servers = m.addToServers(resumeAt[i].Servers)
 			if resumeAt[i].Evictions.Server == "" || im.options.AcceptLoss {
 				resumeAt[i].Evictions = im.countEvictions(resumeAt[i].Evictions, m)
@@ -208,7 +208,7 @@ func (im *Import) runStreams(ctx context.Context, masters []*master, resumeAt []
 		}
 		im.begin(Following, 0)
 		for i, s := range streams {
-			s.gauge.apply(resumeAt[i].Offset)
+			s.lagMeter.apply(resumeAt[i].Offset)
 			loops.Go(func() error { return drain(ctx, streams, s.measure(ctx)) })
 			loops.Go(func() error { return s.apply(ctx, resumeAt[i]) })
 		}
@@ -224,7 +224,7 @@ func (im *Import) advanceClock(ctx context.Context, streams []*stream) error {
 		clockLimit := int64(math.MaxInt64)
 		isEstimate := false
 		for _, s := range streams {
-			r := s.gauge.read(time.Now())
+			r := s.lagMeter.read(time.Now())
 			clockLimit = min(clockLimit, r.sourceTime-backup.ClockMargin.Milliseconds())
 			isEstimate = isEstimate || r.isEstimate
 		}

@@ -133,8 +133,8 @@ func TestASpoolKeepsTheOrderAndFreesItsFiles(t *testing.T) {
 	}
 }
 
-func TestAGaugeShowsOnlyWhatIsApplied(t *testing.T) {
-	var g gauge
+func TestALagMeterShowsOnlyWhatIsApplied(t *testing.T) {
+	var g lagMeter
 	began := time.Unix(1000, 0)
 	for i := range int64(3 * samplesMax) {
 		g.add(sample{offset: 100 * i, sourceTime: i, localTime: began.Add(time.Duration(i) * time.Second)}, 1000 /* backlogBytes */)

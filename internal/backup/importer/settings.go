@@ -124,7 +124,7 @@ func checkRefusals(ctx context.Context, masters []*master) error {
 func (im *Import) extendRefusal(ctx context.Context, masters []*master) {
 	var replicas []string
 	for _, m := range masters {
-		replicas = appendNew(replicas, m.replicas(), surveyedMax)
+		replicas = appendNew(replicas, m.replicas(), serversMax)
 	}
 	refuse := func(ctx context.Context, replica *master) error {
 		if !slices.ContainsFunc(masters, func(m *master) bool { return replica.hasHistory(m.replicationID()) }) {

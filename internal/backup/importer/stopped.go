@@ -106,19 +106,19 @@ func (im *Import) awaitLost(ctx context.Context, source remote.Server, positions
 	return im.awaitStopped(ctx, masters, positions)
 }
 
-// checkRemainingServers surveys the source. It returns the addresses of the masters that the import can still follow,
+// checkRemainingServers queries the servers of the source. It returns the addresses of the masters that the import can still follow,
 // by the index of their positions. It fails if any other server may have writes that the cluster lacks.
 func (im *Import) checkRemainingServers(ctx context.Context, source remote.Server) (survivors map[int]string, err error) {
 	positions, err := im.positions.readAll(ctx)
 	if err != nil {
 		return nil, err
 	}
-	results := survey(ctx, source, positions)
+	results := discoverServers(ctx, source, positions)
 	survivors = make(map[int]string)
 	for i, p := range positions {
-		if index := slices.IndexFunc(results, func(server surveyResult) bool { return server.err == nil && server.isMasterOf(p.ID) }); index >= 0 {
+		if index := slices.IndexFunc(results, func(server serverInfo) bool { return server.err == nil && server.isMasterOf(p.ID) }); index >= 0 {
 			survivors[i] = results[index].addr
-			results = slices.DeleteFunc(results, func(server surveyResult) bool { return server.err == nil && server.replicationID() == p.ID })
+			results = slices.DeleteFunc(results, func(server serverInfo) bool { return server.err == nil && server.replicationID() == p.ID })
 		}
 	}
 	var risks []error

@@ -26,10 +26,10 @@ const (
 type stream struct {
 	im *Import
 	// index selects the stream's position key.
-	index int
-	slots *slots
-	spool *spool
-	gauge gauge
+	index    int
+	slots    *slots
+	spool    *spool
+	lagMeter lagMeter
 	// appliedSignal is signaled when the applied offset should be acknowledged to the master.
 	appliedSignal chan struct{}
 	// handledBytes is the size that the spool had when the applier was last idle, or -1 if it has not been idle yet.
@@ -53,8 +53,8 @@ func (im *Import) newStream(index int, m *master) *stream {
 		server: m.server, peers: m.peers, servers: m.addToServers(""),
 	}
 	s.handledBytes.Store(-1)
-	s.gauge.lastAppliedSample = m.sample
-	s.gauge.isEstimate = true
+	s.lagMeter.lastAppliedSample = m.sample
+	s.lagMeter.isEstimate = true
 	return s
 }
 
@@ -104,7 +104,7 @@ func drain(ctx context.Context, streams []*stream, cause error) error {
 // hasApplied reports whether the cluster has the copy, and all complete transactions up to the given size of the spool.
 func (s *stream) hasApplied(bytes int64) bool {
 	_, start := s.masterAndStart()
-	return s.handledBytes.Load() >= bytes || s.gauge.read(time.Now()).applied > start.Offset+bytes
+	return s.handledBytes.Load() >= bytes || s.lagMeter.read(time.Now()).applied > start.Offset+bytes
 }
 
 // copyAgainError says why the stream cannot be continued, although a new copy may succeed.
@@ -163,7 +163,7 @@ func (s *stream) pump(ctx context.Context, link *remote.Link) error {
 		ticker := time.NewTicker(ackEvery)
 		defer ticker.Stop()
 		// If Ack fails, ReadStream fails too and reports the error.
-		for link.Ack(s.gauge.read(time.Now()).applied) == nil {
+		for link.Ack(s.lagMeter.read(time.Now()).applied) == nil {
 			select {
 			case <-s.appliedSignal:
 			case <-ticker.C:
@@ -193,7 +193,7 @@ func (s *stream) reconnect(ctx context.Context, tries int) (link *remote.Link, e
 		m.conn.Close()
 		return nil, err
 	}
-	s.gauge.dropPending()
+	s.lagMeter.dropPending()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.server = m.server
@@ -262,7 +262,7 @@ func (s *stream) findMaster(ctx context.Context, lastMaster remote.Server, tries
 	return lastMaster
 }
 
-// measure feeds the gauge. While the master is unreachable, the lag grows, and receive reports the reason.
+// measure feeds the lagMeter. While the master is unreachable, the lag grows, and receive reports the reason.
 func (s *stream) measure(ctx context.Context) error {
 	for warned := false; ; {
 		server, _ := s.masterAndStart()
@@ -293,7 +293,7 @@ func (s *stream) sampleFrom(ctx context.Context, m *master) (err error) {
 		if _, start := s.masterAndStart(); !m.isMasterOf(start.ID) {
 			return nil
 		}
-		s.gauge.add(m.sample, m.backlogBytes())
+		s.lagMeter.add(m.sample, m.backlogBytes())
 		s.rememberServers(m)
 		if danger := m.checkBacklog(); danger != nil && !warned && !s.im.options.AcceptLoss {
 			warned = true

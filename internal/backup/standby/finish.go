@@ -158,10 +158,10 @@ func (f *Follower) openWithRights(ctx context.Context) error {
 		if err := tick.Sleep(ctx, followPause); err != nil {
 			return err
 		}
-		switch closure, err := backup.FirstClosure(ctx, f.Standby); {
+		switch closedState, err := backup.FirstClosedState(ctx, f.Standby); {
 		case refusals.Of(err) == refusals.Denied:
 			return fmt.Errorf("the standby is complete, and the primary's rights now lock this command out. flotilla take-over opens it (%w)", err)
-		case err == nil && closure == nil:
+		case err == nil && closedState == nil:
 			return nil
 		}
 	}

@@ -74,14 +74,14 @@ func awaitNewRecord(ctx context.Context, cluster backup.Cluster, oldState standb
 	// arrives.
 	firstReportAt := int64(0)
 	for began := time.Now(); time.Since(began) < timeout; {
-		closure, err := backup.FirstClosure(ctx, cluster)
+		closedState, err := backup.FirstClosedState(ctx, cluster)
 		switch {
 		case err != nil:
 			return false, err
-		case firstReportAt != 0 && closure.GetReached() > firstReportAt:
+		case firstReportAt != 0 && closedState.GetReached() > firstReportAt:
 			return true, nil
-		case firstReportAt == 0 && closure.GetReported() > oldState.reportedAt:
-			firstReportAt = closure.GetReported()
+		case firstReportAt == 0 && closedState.GetReported() > oldState.reportedAt:
+			firstReportAt = closedState.GetReported()
 		case firstReportAt == 0 && time.Since(began) > followerDeadAfter:
 			return false, nil
 		}

@@ -14,8 +14,8 @@ import (
 // clockAtStart is the time (unix ms) at which a standby holds its clock until it has a complete copy.
 const clockAtStart = 1
 
-// standbyState combines the closures of a standby's groups. The fields source, cut, rewriting and finishing are
-// empty if a release before 0.5.0 has stored the closures.
+// standbyState combines the closed states of a standby's groups. The fields source, cut, rewriting and finishing are
+// empty if a release before 0.5.0 has stored the closed states.
 type standbyState struct {
 	// primary is the cluster that the standby follows, or "" if it is not a standby.
 	primary string
@@ -34,11 +34,11 @@ type standbyState struct {
 
 // readStandby returns the state of a standby, and its shard map.
 func readStandby(ctx context.Context, cluster backup.Cluster) (s standbyState, m *shardmap.Map, err error) {
-	closures, m, err := backup.ClosuresOf(ctx, cluster)
+	closedStates, m, err := backup.ClosedStates(ctx, cluster)
 	if err != nil {
 		return s, nil, err
 	}
-	for _, c := range closures {
+	for _, c := range closedStates {
 		if c.GetReason() == flotillav1.Closure_FOLLOW {
 			s.primary = strings.TrimPrefix(c.GetName(), backup.StandbyPrefix)
 			s.source = cmp.Or(s.source, c.GetSource())
@@ -51,7 +51,7 @@ func readStandby(ctx context.Context, cluster backup.Cluster) (s standbyState, m
 	}
 	s.hasFullCopy = s.primary != ""
 	for _, a := range m.Shards {
-		s.hasFullCopy = s.hasFullCopy && closures[a.Group].GetUntil() > clockAtStart
+		s.hasFullCopy = s.hasFullCopy && closedStates[a.Group].GetUntil() > clockAtStart
 	}
 	return s, m, nil
 }

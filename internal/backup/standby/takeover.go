@@ -390,15 +390,15 @@ func (f *Follower) awaitFollower(ctx context.Context) (isOpen bool, err error) {
 			f.Logf("The take-over waits for the follower, which has not finished yet: see its output. " +
 				"If it fails and is restarted, stop it. If the archive has been lost meanwhile, run this command again")
 		}
-		closure, err := backup.FirstClosure(ctx, f.Standby)
-		if err != nil || closure.GetReason() != flotillav1.Closure_FOLLOW {
+		closedState, err := backup.FirstClosedState(ctx, f.Standby)
+		if err != nil || closedState.GetReason() != flotillav1.Closure_FOLLOW {
 			return err == nil, err
 		}
-		if closure.GetReported() != lastReport {
+		if closedState.GetReported() != lastReport {
 			if f.claimed && f.isTakenBack(ctx) {
 				return false, errTakenBack
 			}
-			lastReport = closure.GetReported()
+			lastReport = closedState.GetReported()
 			heardAt = time.Now()
 		}
 		if time.Since(heardAt) > followerDeadAfter {
@@ -427,7 +427,7 @@ func (f *Follower) awaitOpening(ctx context.Context) error {
 	err := f.Run(ctx)
 	// Run clears f.primaryID if the standby has just opened.
 	f.primaryID = primary
-	if closure, checkErr := backup.FirstClosure(ctx, f.Standby); err != nil && checkErr == nil && closure == nil {
+	if closedState, checkErr := backup.FirstClosedState(ctx, f.Standby); err != nil && checkErr == nil && closedState == nil {
 		// The follower was only slow, and has opened the standby.
 		return nil
 	}

@@ -39,12 +39,12 @@ type ThawOptions struct {
 
 // Thaw makes a frozen cluster serve again, unless a standby or a Redis may have replaced it. It can be repeated.
 func Thaw(ctx context.Context, cluster backup.Cluster, o ThawOptions) error {
-	closures, m, err := backup.ClosuresOf(ctx, cluster)
-	if err != nil || len(closures) == 0 {
+	closedStates, m, err := backup.ClosedStates(ctx, cluster)
+	if err != nil || len(closedStates) == 0 {
 		return err
 	}
 	t := &thaw{ThawOptions: o, cluster: backup.ShareMaps(ctx, cluster), m: m, freezeNames: make(map[raft.GroupID]string)}
-	for id, c := range closures {
+	for id, c := range closedStates {
 		if c.GetReason() != flotillav1.Closure_FREEZE {
 			return fmt.Errorf("the cluster is not frozen, but closed for %s: see flotilla status", c.GetName())
 		}
@@ -251,8 +251,8 @@ func (t *thaw) awaitArchives(ctx context.Context, unreached map[string]*flotilla
 // checkStillThawing returns an error if the name of the freeze now shows a successor. An archive renames the freeze
 // when it finds that a standby has taken over.
 func (t *thaw) checkStillThawing(ctx context.Context) error {
-	closure, err := backup.FirstClosure(ctx, t.cluster)
-	if successor, replaced := protocol.Successor(closure.GetName()); replaced {
+	closedState, err := backup.FirstClosedState(ctx, t.cluster)
+	if successor, replaced := protocol.Successor(closedState.GetName()); replaced {
 		return backup.ReplacedError{Successor: successor}
 	}
 	return err

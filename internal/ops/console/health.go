@@ -38,7 +38,7 @@ func healthOf(s *flotillav1.ClusterStatus, health report.Health, now time.Time) 
 	h.Summary = "There are no groups yet."
 	if len(s.Groups) > 1 {
 		h.Summary = groupSummary(s) + nodeSummary(s, now)
-		if closed, ok := report.ClusterClosure(s, now); ok {
+		if closed, ok := report.ClosedStateOfCluster(s, now); ok {
 			h.Summary = closed.Text() + nodeSummary(s, now)
 		}
 		if health.Survival.Failures >= 0 {

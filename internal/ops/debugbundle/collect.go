@@ -33,10 +33,10 @@ const (
 
 // Options say what goes into a bundle.
 type Options struct {
-	// Map lists the nodes. It may be nil if there are Outsiders.
+	// Map lists the nodes. It may be nil if there are UnjoinedNodes.
 	Map *flotillav1.ShardMap
-	// Outsiders has the addresses of nodes that have not joined a cluster.
-	Outsiders []string
+	// UnjoinedNodes has the addresses of nodes that have not joined a cluster.
+	UnjoinedNodes []string
 	// Conn returns the connection to the node at an address.
 	Conn func(addr string) (grpc.ClientConnInterface, error)
 	// CPU is how long the CPU profiles sample. If it is zero, the bundle has no CPU profiles.
@@ -73,7 +73,7 @@ type collector struct {
 func Write(ctx context.Context, w io.Writer, o Options) (Result, error) {
 	c := &collector{Options: o, archive: newArchive(w), redactor: newRedactor(o.Map), configFiles: make(map[string]*flotillav1.Diagnostic)}
 	all := slices.Clone(o.Map.GetNodes())
-	for _, addr := range o.Outsiders {
+	for _, addr := range o.UnjoinedNodes {
 		all = append(all, &flotillav1.Node{Name: addr, Addr: addr})
 	}
 	errs := make([]error, len(all))
@@ -128,8 +128,8 @@ func (c *collector) addNode(ctx context.Context, n *flotillav1.Node) error {
 		return err
 	}
 	dir := fmt.Sprintf("nodes/%d-%s/", n.Id, url.QueryEscape(n.Name))
-	isOutsider := n.Id == 0
-	if isOutsider {
+	isUnjoined := n.Id == 0
+	if isUnjoined {
 		dir = "nodes/unjoined-" + strings.ReplaceAll(url.QueryEscape(n.Addr), "%3A", "-") + "/"
 	}
 	if err := c.addFile(ctx, conn, dir, fileNames[0]); err != nil {
@@ -140,7 +140,7 @@ func (c *collector) addNode(ctx context.Context, n *flotillav1.Node) error {
 			c.recordMissing(dir+name, err)
 		}
 	}
-	if isOutsider {
+	if isUnjoined {
 		err = c.addJoinProblem(ctx, conn, dir)
 	} else {
 		err = c.addResponse(ctx, dir+"report.json", conn, func(ctx context.Context, conn grpc.ClientConnInterface) (proto.Message, error) {
@@ -153,7 +153,7 @@ func (c *collector) addNode(ctx context.Context, n *flotillav1.Node) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.answerCount++
-	if !isOutsider {
+	if !isUnjoined {
 		c.respondingNodes = append(c.respondingNodes, conn)
 	}
 	return nil

@@ -14,8 +14,8 @@ const LagMax = time.Minute
 // silentAfter is the time without a report after which flotilla follow or flotilla import counts as stopped.
 const silentAfter = 10 * time.Second
 
-// Closure says why a cluster or a group does not serve as usual.
-type Closure struct {
+// ClosedState says why a cluster or a group does not serve as usual.
+type ClosedState struct {
 	Reason flotillav1.Closure_Reason
 	Name   string
 	// Lag is how far the slowest group is behind its source. SilentFor is the longest time since a group has heard from
@@ -23,14 +23,14 @@ type Closure struct {
 	Lag, SilentFor time.Duration
 }
 
-// ClusterClosure returns why a cluster is closed. closed is false if no group reports a closure.
-func ClusterClosure(s *flotillav1.ClusterStatus, now time.Time) (c Closure, closed bool) {
+// ClosedStateOfCluster returns why a cluster is closed. closed is false if no group reports a closed state.
+func ClosedStateOfCluster(s *flotillav1.ClusterStatus, now time.Time) (c ClosedState, closed bool) {
 	for _, g := range s.Groups {
-		closure := g.GetClosure()
-		if closure == nil {
+		closedState := g.GetClosure()
+		if closedState == nil {
 			continue
 		}
-		group := GroupClosure(closure, now)
+		group := ClosedStateOfGroup(closedState, now)
 		group.Lag = max(group.Lag, c.Lag)
 		group.SilentFor = max(group.SilentFor, c.SilentFor)
 		c = group
@@ -39,18 +39,18 @@ func ClusterClosure(s *flotillav1.ClusterStatus, now time.Time) (c Closure, clos
 	return c, closed
 }
 
-// GroupClosure returns why one group is closed.
-func GroupClosure(closure *flotillav1.Closure, now time.Time) Closure {
-	c := Closure{Reason: closure.GetReason(), Name: closure.GetName()}
-	if closure.GetReached() != 0 {
-		c.Lag = max(0, now.Sub(time.UnixMilli(closure.GetReached())))
-		c.SilentFor = max(0, now.Sub(time.UnixMilli(closure.GetReported())))
+// ClosedStateOfGroup returns why one group is closed.
+func ClosedStateOfGroup(closedState *flotillav1.Closure, now time.Time) ClosedState {
+	c := ClosedState{Reason: closedState.GetReason(), Name: closedState.GetName()}
+	if closedState.GetReached() != 0 {
+		c.Lag = max(0, now.Sub(time.UnixMilli(closedState.GetReached())))
+		c.SilentFor = max(0, now.Sub(time.UnixMilli(closedState.GetReported())))
 	}
 	return c
 }
 
-// Text describes the closure in a sentence.
-func (c Closure) Text() string {
+// Text describes the closed state in a sentence.
+func (c ClosedState) Text() string {
 	lag := c.Lag.Round(100 * time.Millisecond)
 	switch c.Reason {
 	case flotillav1.Closure_FOLLOW:
@@ -64,7 +64,7 @@ func (c Closure) Text() string {
 }
 
 // Warning returns a warning if a standby or an import lags or has stopped, and otherwise "".
-func (c Closure) Warning() string {
+func (c ClosedState) Warning() string {
 	command := "flotilla follow"
 	if c.Reason == flotillav1.Closure_IMPORT {
 		command = "flotilla import"

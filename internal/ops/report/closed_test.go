@@ -14,7 +14,7 @@ func TestTheLagIsThatOfTheSlowestGroup(t *testing.T) {
 	now := time.UnixMilli(1_000_000)
 	for _, c := range []struct {
 		reason flotillav1.Closure_Reason
-		// reached and reported are the times in the slowest group's closure, in Unix milliseconds.
+		// reached and reported are the times in the slowest group's closed state, in Unix milliseconds.
 		reached, reported int64
 		text, warning     string
 	}{
@@ -28,7 +28,7 @@ func TestTheLagIsThatOfTheSlowestGroup(t *testing.T) {
 			{Closure: &flotillav1.Closure{Reason: c.reason, Reached: c.reached, Reported: c.reported}},
 			{Closure: &flotillav1.Closure{Reason: c.reason, Reached: 999_999, Reported: 999_999}},
 		}}
-		closed, found := ClusterClosure(s, now)
+		closed, found := ClosedStateOfCluster(s, now)
 		warning := closed.Warning()
 		hasNeedlessWarning := c.warning == "" && warning != ""
 		if !found || !strings.Contains(closed.Text(), c.text) || !strings.HasPrefix(warning, c.warning) ||

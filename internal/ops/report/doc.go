@@ -4,7 +4,7 @@
 // result, and add no rules of their own. [CanStop] and [SurvivalOf] say which failures the cluster tolerates. All three
 // are pure functions of a status. docs/decisions/0036 gives the reasons.
 //
-// A concern is a problem or a warning. Only a problem makes flotilla status --check fail. A closure is the reason why a
+// A concern is a problem or a warning. Only a problem makes flotilla status --check fail. A closed state is the reason why a
 // group does not serve clients as usual: a restore, an import, a freeze, or being part of a standby. A group is born
 // once it knows which shards it has. A node's vitals are its own measurements, such as its memory use.
 package report

@@ -221,7 +221,7 @@ func (j *judge) checkBackups() {
 			j.add(Warning, concern.ArchiveLate, "the archive at %s is %s late: see the output of flotilla backup archive", Printable(location), RoughDuration(delay))
 		}
 	}
-	if closed, _ := ClusterClosure(j.status, j.now); closed.Warning() != "" {
+	if closed, _ := ClosedStateOfCluster(j.status, j.now); closed.Warning() != "" {
 		j.add(Warning, concern.SourceLag, "%s", closed.Warning())
 	}
 }

@@ -49,32 +49,32 @@ type Server struct {
 	flotillav1.UnimplementedUsageServer
 
 	options          Options
-	reports, samples turns
+	reports, samples semaphore
 }
 
 // NewServer returns a Server, which does nothing between calls.
 func NewServer(o Options) *Server {
-	return &Server{options: o, reports: make(turns, reportsMax), samples: make(turns, 1)}
+	return &Server{options: o, reports: make(semaphore, reportsMax), samples: make(semaphore, 1)}
 }
 
-// turns limits how many calls run at once. It has an element for each of them.
-type turns chan struct{}
+// semaphore limits how many calls run at once. It has an element for each of them.
+type semaphore chan struct{}
 
 var errBusy = status.Error(codes.ResourceExhausted, "the node is busy with other requests for usage: try again")
 
-// take waits for a turn. The caller must end it with release.
-func (t turns) take(ctx context.Context) error {
+// acquire waits for a turn. The caller must end it with release.
+func (s semaphore) acquire(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, waitMax)
 	defer cancel()
 	select {
-	case t <- struct{}{}:
+	case s <- struct{}{}:
 		return nil
 	case <-ctx.Done():
 		return errBusy
 	}
 }
 
-func (t turns) release() { <-t }
+func (s semaphore) release() { <-s }
 
 // beforeDeadline returns a context that ends after timeMax, or early enough for a reply to the caller.
 func beforeDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
@@ -111,7 +111,7 @@ func (s *Server) Measure(ctx context.Context, user *access.User, q *flotillav1.G
 	}
 	ctx, cancel := beforeDeadline(ctx)
 	defer cancel()
-	if err := s.reports.take(ctx); err != nil {
+	if err := s.reports.acquire(ctx); err != nil {
 		return nil, err
 	}
 	defer s.reports.release()
@@ -136,7 +136,7 @@ func (s *Server) SampleUsage(ctx context.Context, r *flotillav1.SampleUsageReque
 	}
 	ctx, cancel := beforeDeadline(ctx)
 	defer cancel()
-	if err := s.samples.take(ctx); err != nil {
+	if err := s.samples.acquire(ctx); err != nil {
 		return nil, err
 	}
 	defer s.samples.release()

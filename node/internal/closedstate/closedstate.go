@@ -149,7 +149,7 @@ func (c *Tracker) CheckOpen(ctx context.Context) (err error) {
 		closure, err = c.ask(ctx)
 	}
 	if closure != nil {
-		return errors.New(report.GroupClosure(closure, time.Now()).Text())
+		return errors.New(report.ClosedStateOfGroup(closure, time.Now()).Text())
 	}
 	return err
 }

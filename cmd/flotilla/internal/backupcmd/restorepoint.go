@@ -74,9 +74,9 @@ func (m *RestorePoint) parseTime() (time.Time, error) {
 
 // findInterrupted makes an interrupted restore the default. The newest time may have advanced since it began.
 func (m *RestorePoint) findInterrupted(ctx context.Context, cluster backup.Cluster) error {
-	closure, err := backup.FirstClosure(ctx, cluster)
-	if closure.GetReason() == flotillav1.Closure_RESTORE {
-		m.interrupted = closure.GetName()
+	closedState, err := backup.FirstClosedState(ctx, cluster)
+	if closedState.GetReason() == flotillav1.Closure_RESTORE {
+		m.interrupted = closedState.GetName()
 	}
 	return err
 }

@@ -56,7 +56,7 @@ type closedJSON struct {
 }
 
 func toClosedJSON(s *flotillav1.ClusterStatus) *closedJSON {
-	c, isClosed := report.ClusterClosure(s, time.Now())
+	c, isClosed := report.ClosedStateOfCluster(s, time.Now())
 	if !isClosed {
 		return nil
 	}

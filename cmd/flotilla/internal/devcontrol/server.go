@@ -47,7 +47,7 @@ func Listen(ctx context.Context, basePort int) (*Server, error) {
 		return nil, err
 	}
 	defer dir.Close()
-	live, stale, err := survey()
+	live, stale, err := listSockets()
 	if err != nil {
 		return nil, err
 	}

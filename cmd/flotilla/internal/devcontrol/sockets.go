@@ -39,15 +39,15 @@ func socketPath(basePort int) string {
 
 // Running returns the base ports of this user's running clusters, in ascending order.
 func Running() ([]int, error) {
-	live, _, err := survey()
+	live, _, err := listSockets()
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil
 	}
 	return live, err
 }
 
-// survey returns the base ports of the sockets in the directory. Nobody listens on the stale ones.
-func survey() (live, stale []int, err error) {
+// listSockets returns the base ports of the sockets in the directory. Nobody listens on the stale ones.
+func listSockets() (live, stale []int, err error) {
 	if err := checkSocketDir(); err != nil {
 		return nil, nil, err
 	}

@@ -91,11 +91,11 @@ func writeBundle(ctx context.Context, g *cli.Globals, w io.Writer, cpu time.Dura
 	}
 	defer conns.Close()
 	conns.AddMembers(m.GetClusterId(), m.GetNodes()...)
-	outsiders, _ := g.Cluster.Servers() // ConnectNodes has validated the servers.
+	unjoined, _ := g.Cluster.Servers() // ConnectNodes has validated the servers.
 	if mapErr == nil {
-		outsiders = slices.DeleteFunc(outsiders, func(server string) bool { return !hasNoCluster(ctx, g.Cluster, server) })
+		unjoined = slices.DeleteFunc(unjoined, func(server string) bool { return !hasNoCluster(ctx, g.Cluster, server) })
 	}
-	result, err := debugbundle.Write(ctx, w, debugbundle.Options{Map: m, Outsiders: outsiders, Conn: conns.Conn, CPU: cpu, Version: cli.VersionLine()})
+	result, err := debugbundle.Write(ctx, w, debugbundle.Options{Map: m, UnjoinedNodes: unjoined, Conn: conns.Conn, CPU: cpu, Version: cli.VersionLine()})
 	if mapErr != nil && err != nil && !admin.IsDenied(err) {
 		return result, mapErr // This error says what is wrong with the address.
 	}

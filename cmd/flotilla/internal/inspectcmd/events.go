@@ -56,9 +56,9 @@ the DECISION column.`,
 			case g.Output == "json":
 				return cli.WriteJSON(out, report.ConvertAll(newest(events, limit), report.ToEvent))
 			case people && all:
-				return printDeeds(out, stderr, report.ConvertAll(events, newEventGroup), limit)
+				return printActions(out, stderr, report.ConvertAll(events, newEventGroup), limit)
 			case people:
-				return printDeeds(out, stderr, groupEvents(events), limit)
+				return printActions(out, stderr, groupEvents(events), limit)
 			case all:
 				return printEvents(out, stderr, events, request)
 			default:
@@ -225,8 +225,8 @@ func printEventGroups(out, stderr io.Writer, groups []*eventGroup, limit int) er
 	return flushEvents(t, stderr, len(groups)-len(shown), "--limit and --people")
 }
 
-// printDeeds is like printEventGroups, for orders and clears.
-func printDeeds(out, stderr io.Writer, groups []*eventGroup, limit int) error {
+// printActions is like printEventGroups, for orders and clears.
+func printActions(out, stderr io.Writer, groups []*eventGroup, limit int) error {
 	t := cli.NewTable(out, "id", "time", "user", "host", "kind", "subject", "reason")
 	shown := newest(groups, limit)
 	for _, s := range shown {

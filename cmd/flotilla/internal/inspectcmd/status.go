@@ -90,7 +90,7 @@ func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 		fmt.Fprintf(out, "\nlast backup: %s\n", backupTime)
 	}
 	printVerification(out, s)
-	if closed, ok := report.ClusterClosure(s, time.Now()); ok {
+	if closed, ok := report.ClosedStateOfCluster(s, time.Now()); ok {
 		fmt.Fprintf(out, "\n%s\n", closed.Text())
 	}
 	printConcerns(out, s, health)

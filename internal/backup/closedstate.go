@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// FirstClosure returns the closure of the first closed group, or nil if all groups are open. It changes nothing.
-func FirstClosure(ctx context.Context, cluster Cluster) (*flotillav1.Closure, error) {
+// FirstClosedState returns the closed state of the first closed group, or nil if all groups are open. It changes nothing.
+func FirstClosedState(ctx context.Context, cluster Cluster) (*flotillav1.Closure, error) {
 	l, m, err := NewCloser(ctx, "", cluster)
 	if err != nil {
 		return nil, err
@@ -23,16 +23,16 @@ func FirstClosure(ctx context.Context, cluster Cluster) (*flotillav1.Closure, er
 		if g.ID == raft.ConfigGroup {
 			continue
 		}
-		if closure, err := l.closureOf(ctx, g.ID); closure != nil || err != nil {
-			return closure, err
+		if closedState, err := l.closedStateOf(ctx, g.ID); closedState != nil || err != nil {
+			return closedState, err
 		}
 	}
 	return nil, nil
 }
 
-// closureOf returns the closure of a group, or nil if it is open. l.closureName must be empty. The group then refuses
-// the CHECK step, but the refusal includes its closure. That is up to date, because the step passes through the log.
-func (l *Loader) closureOf(ctx context.Context, id raft.GroupID) (*flotillav1.Closure, error) {
+// closedStateOf returns the closed state of a group, or nil if it is open. l.closedFor must be empty. The group then refuses
+// the CHECK step, but the refusal includes its closed state. That is up to date, because the step passes through the log.
+func (l *Loader) closedStateOf(ctx context.Context, id raft.GroupID) (*flotillav1.Closure, error) {
 	response, err := l.Step(ctx, id, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_CHECK})
 	if err != nil && response.GetCode() != flotillav1.Code_INVALID {
 		return nil, err
@@ -40,25 +40,25 @@ func (l *Loader) closureOf(ctx context.Context, id raft.GroupID) (*flotillav1.Cl
 	return response.GetClosure(), nil
 }
 
-// ClosuresOf returns the closures of all closed groups, and the map that it has used.
-func ClosuresOf(ctx context.Context, cluster Cluster) (map[raft.GroupID]*flotillav1.Closure, *shardmap.Map, error) {
+// ClosedStates returns the closed states of all closed groups, and the map that it has used.
+func ClosedStates(ctx context.Context, cluster Cluster) (map[raft.GroupID]*flotillav1.Closure, *shardmap.Map, error) {
 	l, m, err := NewCloser(ctx, "", cluster)
 	if err != nil {
 		return nil, nil, err
 	}
-	// mu guards closures.
+	// mu guards closedStates.
 	var mu sync.Mutex
-	closures := make(map[raft.GroupID]*flotillav1.Closure)
+	closedStates := make(map[raft.GroupID]*flotillav1.Closure)
 	err = EachDataGroup(m, func(id raft.GroupID) error {
-		closure, err := l.closureOf(ctx, id)
+		closedState, err := l.closedStateOf(ctx, id)
 		mu.Lock()
 		defer mu.Unlock()
-		if closure != nil {
-			closures[id] = closure
+		if closedState != nil {
+			closedStates[id] = closedState
 		}
 		return err
 	})
-	return closures, m, err
+	return closedStates, m, err
 }
 
 // EachDataGroup calls the function do for many groups at once, and returns the first error. A failure does not stop the
@@ -78,7 +78,7 @@ func EachDataGroup(m *shardmap.Map, do func(raft.GroupID) error) error {
 // be skipped.
 const describeTimeout = 2 * time.Second
 
-// Describe asks all nodes about the cluster's closure. It returns an error only if no node responds.
+// Describe asks all nodes about the cluster's closed state. It returns an error only if no node responds.
 func Describe(ctx context.Context, cluster Cluster, m *shardmap.Map) (responses []*flotillav1.DescribeClosureResponse, err error) {
 	var (
 		calls errgroup.Group

@@ -20,8 +20,8 @@ import (
 const (
 	// rememberedMax limits the addresses in a position. The least recently seen are dropped.
 	rememberedMax = 8
-	// surveyedMax is how many servers a survey asks at most. It is twice the size of the largest Redis Cluster.
-	surveyedMax = 2000
+	// serversMax is how many servers discoverServers queries at most. It is twice the size of the largest Redis Cluster.
+	serversMax = 2000
 	// askedAtOnce is how many servers are asked at the same time.
 	askedAtOnce = 64
 	// replicaTimeout is how long Finish waits for a replica while the masters answer. It is short, because firewalls
@@ -67,14 +67,14 @@ func appendNew(list, addrs []string, limit int) []string {
 
 func rememberedAddrs(positions []position) (addrs []string) {
 	for _, p := range positions {
-		addrs = appendNew(addrs, strings.Fields(p.Servers), surveyedMax)
+		addrs = appendNew(addrs, strings.Fields(p.Servers), serversMax)
 	}
 	return addrs
 }
 
-// surveyResult is the result of querying one server of the source. Exactly one of master and err is nil. The server may
+// serverInfo is the result of querying one server of the source. Exactly one of master and err is nil. The server may
 // have any role, and its connection is closed.
-type surveyResult struct {
+type serverInfo struct {
 	*master
 	addr string
 	err  error
@@ -82,7 +82,7 @@ type surveyResult struct {
 
 // refusesAccess reports whether a server runs at the address, but cannot be queried. The "remote error" below is a TLS
 // alert.
-func (r surveyResult) refusesAccess() bool {
+func (r serverInfo) refusesAccess() bool {
 	var op *net.OpError
 	isTLSAlert := errors.As(r.err, &op) && op.Op == "remote error"
 	return errors.As(r.err, new(*remote.Error)) || errors.Is(r.err, remote.ErrProtocol) ||
@@ -92,7 +92,7 @@ func (r surveyResult) refusesAccess() bool {
 }
 
 // hangs reports whether a server has accepted the connection, but has not answered in time.
-func (r surveyResult) hangs() bool {
+func (r serverInfo) hangs() bool {
 	var op *net.OpError
 	if errors.As(r.err, &op) && op.Op == "dial" {
 		return false
@@ -120,8 +120,8 @@ func summarize(errs []error) (joined error) {
 // visitServers connects to servers concurrently, with the credentials of source, and calls the function do for those
 // that answer.
 func visitServers(ctx context.Context, source remote.Server, addrs []string, timeout time.Duration,
-	do func(context.Context, *master) error) []surveyResult {
-	results := make([]surveyResult, len(addrs))
+	do func(context.Context, *master) error) []serverInfo {
+	results := make([]serverInfo, len(addrs))
 	var visits errgroup.Group
 	visits.SetLimit(askedAtOnce)
 	for i, addr := range addrs {
@@ -133,7 +133,7 @@ func visitServers(ctx context.Context, source remote.Server, addrs []string, tim
 				defer m.conn.Close()
 				err = do(ctx, m)
 			}
-			results[i] = surveyResult{addr: addr, err: err}
+			results[i] = serverInfo{addr: addr, err: err}
 			if err == nil {
 				results[i].master = m
 			}
@@ -145,15 +145,15 @@ func visitServers(ctx context.Context, source remote.Server, addrs []string, tim
 	return results
 }
 
-// survey queries every server of the source that it can find. It starts with the one that the operator has named and
+// discoverServers queries every server of the source that it can find. It starts with the one that the operator has named and
 // those in the positions, and continues with their masters, replicas and cluster peers.
-func survey(ctx context.Context, source remote.Server, positions []position) (results []surveyResult) {
-	addrs := appendNew(nil, append([]string{source.Addr}, rememberedAddrs(positions)...), surveyedMax)
+func discoverServers(ctx context.Context, source remote.Server, positions []position) (results []serverInfo) {
+	addrs := appendNew(nil, append([]string{source.Addr}, rememberedAddrs(positions)...), serversMax)
 	for len(results) < len(addrs) {
 		for _, server := range visitServers(ctx, source, addrs[len(results):], requestTimeout, findPeers) {
 			results = append(results, server)
 			if server.err == nil {
-				addrs = appendNew(addrs, server.peers, surveyedMax)
+				addrs = appendNew(addrs, server.peers, serversMax)
 			}
 		}
 	}

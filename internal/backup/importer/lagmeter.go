@@ -23,8 +23,8 @@ type sample struct {
 	localTime time.Time
 }
 
-// gauge measures the lag, by mapping the applied offset to the master's time. It never reads the clock itself.
-type gauge struct {
+// lagMeter measures the lag, by mapping the applied offset to the master's time. It never reads the clock itself.
+type lagMeter struct {
 	// mu guards all fields.
 	mu sync.Mutex
 	// applied is the offset up to which the stream has been applied.
@@ -41,8 +41,8 @@ type gauge struct {
 	backlog time.Duration
 }
 
-// reading is a snapshot of a gauge.
-type reading struct {
+// lagReading is a snapshot of a lagMeter.
+type lagReading struct {
 	applied int64
 	// sourceTime is the master's time up to which all writes are applied, in Unix milliseconds.
 	sourceTime   int64
@@ -50,29 +50,29 @@ type reading struct {
 	lag, backlog time.Duration
 }
 
-func (g *gauge) read(now time.Time) reading {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return reading{g.applied, g.lastAppliedSample.sourceTime, g.isEstimate, max(0, now.Sub(g.lastAppliedSample.localTime)), g.backlog}
+func (m *lagMeter) read(now time.Time) lagReading {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return lagReading{m.applied, m.lastAppliedSample.sourceTime, m.isEstimate, max(0, now.Sub(m.lastAppliedSample.localTime)), m.backlog}
 }
 
 // add records a sample, and updates the estimate of how long the master's backlog lasts.
-func (g *gauge) add(s sample, backlogBytes int64) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if len(g.pending) == samplesMax {
+func (m *lagMeter) add(s sample, backlogBytes int64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if len(m.pending) == samplesMax {
 		for i := range samplesMax / 2 {
-			g.pending[i] = g.pending[2*i]
+			m.pending[i] = m.pending[2*i]
 		}
-		g.pending = g.pending[:samplesMax/2]
+		m.pending = m.pending[:samplesMax/2]
 	}
-	g.pending = append(g.pending, s)
-	g.catchUp()
-	if took := s.localTime.Sub(g.windowStart.localTime); took >= rateWindow {
-		if !g.windowStart.localTime.IsZero() {
-			g.backlog = backlogDuration(backlogBytes, float64(s.offset-g.windowStart.offset)/took.Seconds())
+	m.pending = append(m.pending, s)
+	m.catchUp()
+	if took := s.localTime.Sub(m.windowStart.localTime); took >= rateWindow {
+		if !m.windowStart.localTime.IsZero() {
+			m.backlog = backlogDuration(backlogBytes, float64(s.offset-m.windowStart.offset)/took.Seconds())
 		}
-		g.windowStart = s
+		m.windowStart = s
 	}
 }
 
@@ -85,24 +85,24 @@ func backlogDuration(bytes int64, rate float64) time.Duration {
 }
 
 // apply records that the cluster has the stream up to an offset.
-func (g *gauge) apply(offset int64) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.applied = offset
-	g.catchUp()
+func (m *lagMeter) apply(offset int64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.applied = offset
+	m.catchUp()
 }
 
 // dropPending drops the pending samples. After a failover, their offsets may never be reached.
-func (g *gauge) dropPending() {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.pending = nil
+func (m *lagMeter) dropPending() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.pending = nil
 }
 
-func (g *gauge) catchUp() {
-	for len(g.pending) > 0 && g.pending[0].offset <= g.applied {
-		g.lastAppliedSample = g.pending[0]
-		g.pending = g.pending[1:]
-		g.isEstimate = false
+func (m *lagMeter) catchUp() {
+	for len(m.pending) > 0 && m.pending[0].offset <= m.applied {
+		m.lastAppliedSample = m.pending[0]
+		m.pending = m.pending[1:]
+		m.isEstimate = false
 	}
 }
