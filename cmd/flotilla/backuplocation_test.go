@@ -185,7 +185,7 @@ func TestAClaimThatIsLostWithItsLocationOpensNoStandby(t *testing.T) {
 		}
 
 		c.mustRun("backup create --new-location " + dir)
-		c.expect("freeze --undo --archive "+dir, exitFailed, "was lost and made anew")
+		c.expect("freeze --undo --archive "+dir, exitFailed, "was lost and created again")
 		c.mustRun("freeze --undo --accept-loss", "put old 2")
 		standby.startJob("follow " + dir).await("and follows it")
 		standby.expect("get old", exitFailed, "standby")

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 )
 
 // This file maps wall-clock times to moments. A moment is a value of the groups' hybrid logical clocks, and never goes
@@ -294,7 +296,7 @@ func PlanForWallTime(records []*Record, wallTime int64, occurrence int) (*Plan, 
 		return nil, Choice{}, notRestorableError(records, wallTime)
 	}
 	if occurrence > len(choices) {
-		return nil, Choice{}, fmt.Errorf("%s stands for %d moments, not for %d", TimeText(wallTime), len(choices), occurrence)
+		return nil, Choice{}, fmt.Errorf("%s refers to only %s, so there is no occurrence %d", TimeText(wallTime), phrase.Count(len(choices), "moment"), occurrence)
 	}
 	if occurrence == 0 && len(choices) > 1 {
 		text := ""

@@ -266,7 +266,7 @@ func TestADrillDoesNotStopThePrimary(t *testing.T) {
 		r.dir = r.t.TempDir()
 		r.startArchive(r.primary)
 		failsWith(r.t, r.startArchive(r.standby).wait(), "belong to another cluster")
-		failsWith(r.t, r.takeOver(false /* acceptLoss */).wait(), "no standby")
+		failsWith(r.t, r.takeOver(false /* acceptLoss */).wait(), "not a standby")
 	})
 }
 
@@ -297,6 +297,6 @@ func TestTakingTheLocationBackFreezesTheSuccessor(t *testing.T) {
 		mustSucceed(r.t, r.backUpPrimary(backup.Options{TakeOver: true, AcceptLoss: true}))
 		mustSucceed(r.t, r.undoFreeze(standby.ThawOptions{}))
 		failsWith(r.t, successor.wait(), "frozen now")
-		failsWith(r.t, r.takeOver(true /* acceptLoss */).wait(), "no standby")
+		failsWith(r.t, r.takeOver(true /* acceptLoss */).wait(), "not a standby")
 	})
 }

@@ -434,8 +434,8 @@ func TestAFollowerRepairsItsStandby(t *testing.T) {
 func TestATakeOverWaitsForTheFreeze(t *testing.T) {
 	inRegions(t, 1 /* nodes */, func(r *regions) {
 		t, ctx := r.t, r.t.Context()
-		if _, err := r.newFollower().TakeOver(ctx, r.takeOverOptions(true /* acceptLoss */)); err == nil || !strings.Contains(err.Error(), "no standby") {
-			t.Errorf("a take-over by a cluster that has not followed returned %v, want \"no standby\"", err)
+		if _, err := r.newFollower().TakeOver(ctx, r.takeOverOptions(true /* acceptLoss */)); err == nil || !strings.Contains(err.Error(), "not a standby") {
+			t.Errorf("a take-over by a cluster that has not followed returned %v, want \"not a standby\"", err)
 		}
 		archive := r.startArchive(r.primary)
 		follower := r.startFollower()

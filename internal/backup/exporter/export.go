@@ -193,7 +193,7 @@ func (e *Export) confirmFreeze(ctx context.Context, freezeWatch *backup.FreezeWa
 	for began := time.Now(); ; {
 		latest, err := freezeWatch.FrozenUntil(ctx)
 		if err != nil {
-			return fmt.Errorf("it has to start anew: %w", err)
+			return fmt.Errorf("it has to start over: %w", err)
 		}
 		firstCut = cmp.Or(firstCut, latest)
 		if latest > firstCut {
@@ -253,7 +253,7 @@ func (e *Export) finish(ctx context.Context, freezeWatch *backup.FreezeWatch) er
 	newOwnership.ExportedTo = e.Redis.Addr
 	switch err := e.Repository.SwapOwnership(ctx, oldOwnership, newOwnership); {
 	case errors.Is(err, repository.ErrInUse):
-		return fmt.Errorf("it has to start anew: %w", backup.ErrThawed)
+		return fmt.Errorf("it has to start over: %w", backup.ErrThawed)
 	case err != nil && !e.AcceptLoss:
 		return err
 	case err != nil:

@@ -89,7 +89,7 @@ func (f *Follower) open(ctx context.Context, state standbyState, locationErr err
 	o, err := f.takeOver, locationErr
 	switch {
 	case f.primaryID == "" && err != nil:
-		return r, fmt.Errorf("this cluster is no standby, or has taken over already (%w)", err)
+		return r, fmt.Errorf("this cluster is not a standby, or has taken over already (%w)", err)
 	case f.primaryID == "":
 		return f.repeatTakeOver(ctx)
 	case o.AcceptLoss && o.IgnoreArchive:
@@ -168,7 +168,7 @@ func (f *Follower) repeatTakeOver(ctx context.Context) (TakeOverResult, error) {
 		return TakeOverResult{}, err
 	}
 	if current.ID != f.standbyID || current.Replaces == "" || current.TakenBack {
-		return TakeOverResult{}, errors.New("this cluster is no standby: name one with --server, or run flotilla follow first")
+		return TakeOverResult{}, errors.New("this cluster is not a standby: name one with --server, or run flotilla follow first")
 	}
 	f.primaryID = current.Replaces
 	f.users.claimed = current.Users

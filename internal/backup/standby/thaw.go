@@ -142,7 +142,7 @@ func (t *thaw) checkArchives(ctx context.Context) error {
 	// Even if the location has never shown this freeze, a standby may have taken over with --accept-loss.
 	location := locationOf(slices.Min(slices.Collect(maps.Keys(unreached))))
 	if slices.Contains(t.revokedLocations, location) {
-		return fmt.Errorf("%s was lost and made anew, so it cannot show whether a standby has taken over. "+
+		return fmt.Errorf("%s was lost and created again, so it cannot show whether a standby has taken over. "+
 			"Run flotilla status at the standby", location)
 	}
 	return fmt.Errorf("cannot check whether a standby has taken over: the archive at %s has saved no new record, "+

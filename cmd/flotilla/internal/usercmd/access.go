@@ -232,7 +232,7 @@ func checkEnforce(ctx context.Context, g *cli.Globals, out io.Writer, force bool
 		return fmt.Errorf("nothing was changed, because %s would be refused: give the rights with flotilla user set, or use --force", phrase.Count(n, "client"))
 	}
 	if len(a.SilentNodes) > 0 {
-		return errors.New("nothing was changed, because not all nodes have told their clients: try again when they are up, or use --force")
+		return errors.New("nothing was changed, because some nodes have not reported their clients: try again when they are up, or use --force")
 	}
 	return nil
 }
