@@ -23,9 +23,6 @@ const (
 // LimitMax is the highest value of a limit.
 const LimitMax = 1_000_000_000
 
-// LimitLevelRefusal is the message with which limits are refused below feature level 7.
-const LimitLevelRefusal = "limits of users need feature level 7: upgrade all nodes, and then run flotilla upgrade finish"
-
 // LimitsOf returns the limits of a user.
 func LimitsOf(u *User) userlimit.Limits { return u.limits }
 

@@ -8,10 +8,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 )
 
-// LevelRefusal is the message with which clients and nodes refuse owners below feature level 6. Nodes of earlier
-// releases would never remove their keys.
-const LevelRefusal = "keys that end with their owner need feature level 6: upgrade all nodes, and then run flotilla upgrade finish"
-
 // ID identifies an owner.
 type ID string
 

@@ -13,13 +13,6 @@ func (c *Client) PlanRemake(ctx context.Context, selection *flotillav1.RemakeSha
 	return response.GetRemake(), err
 }
 
-// RemakeShard has one lost shard created again without keys. It works with every release.
-func (c *Client) RemakeShard(ctx context.Context, shard uint64) error {
-	change := &flotillav1.ChangeClusterRequest_RemakeShard{RemakeShard: shard}
-	_, err := Call(ctx, c, flotillav1.ClusterClient.ChangeCluster, &flotillav1.ChangeClusterRequest{Change: change})
-	return err
-}
-
 // Remake has the lost shards of a plan created again without keys. It leaves alone those that were lost later.
 func (c *Client) Remake(ctx context.Context, plan *flotillav1.RemakePlan) error {
 	change := &flotillav1.ChangeClusterRequest_RemakeShards{RemakeShards: &flotillav1.RemakeShards{Shards: plan.Lost}}
