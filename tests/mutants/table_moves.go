@@ -184,7 +184,7 @@ func moveMutants() []*mutant {
 			name:    "half-of-the-last-page-is-lost",
 			breaks:  "the target learns of every key that was changed before the handoff",
 			changes: in("shardkv/internal/moves/source.go", "r.Items = append(previous.GetItems(), r.GetItems()...)", "_ = previous"),
-			killers: by(shardkv, "TestHandOffFollowsRequests"),
+			killers: by(moves, "TestTwoPagesAreJoined"),
 		},
 		{
 			name:    "sent-to-new-owner-by-an-outdated-state",

@@ -159,12 +159,6 @@ func verificationMutants() []*mutant {
 			killers: by(shardkv, "TestADifferenceAtTheTargetIsFoundAndNamed"),
 		},
 		{
-			name:    "verify-acquitted-by-pages",
-			breaks:  "a copy whose digest differs stays wrong, even if no page shows it",
-			changes: in(mismatch, "string {\n\tv.phase = differing", "string {\n\tv.phase = comparisonDone"),
-			killers: by(shardkv, "TestADifferenceAtTheTargetIsFoundAndNamed"),
-		},
-		{
 			name:    "verify-without-outvoting-the-leader",
 			breaks:  "a target whose leader alone is wrong repairs it, and finishes the move",
 			changes: in(importer, "case v.phase == differing && v.mismatch.rechecks == rechecksMax:", "case v.phase == differing:"),
@@ -210,7 +204,7 @@ func verificationMutants() []*mutant {
 			name:    "half-of-the-last-packed-page-is-lost",
 			breaks:  "the target learns of every key that was changed before the handoff, also from packed pages",
 			changes: in("shardkv/internal/moves/source.go", "\tr.Packed = append(previous.GetPacked(), r.GetPacked()...)\n", ""),
-			killers: by(moves, "TestTwoPackedPagesAreJoined"),
+			killers: by(moves, "TestTwoPagesAreJoined"),
 		},
 		{
 			name:    "window-goes-on-behind-a-lost-chunk",

@@ -157,15 +157,17 @@ func TestAHoldDelaysTheScanOfAServedCopy(t *testing.T) {
 	}
 }
 
-func TestTwoPackedPagesAreJoined(t *testing.T) {
+func TestTwoPagesAreJoined(t *testing.T) {
 	var pages [2]flotillav1.PullResponse
-	for i := range pages {
-		pages[i].ByDigests = true
-		wireform.SetItems(&pages[i], &machine.CopyPage{Packed: []byte{'k', 1, 'a' + byte(i), 0}})
-	}
-	PrependItems(&pages[0], &pages[1])
-	if items, ok := wireform.DecodeItems(&pages[1]); !ok || len(items) != 2 || string(items[0].Name) != "a" || string(items[1].Name) != "b" {
-		t.Errorf("the joined page has the items %v (undamaged: %t), want a and b", items, ok)
+	for _, isPacked := range []bool{false, true} {
+		for i := range pages {
+			pages[i] = flotillav1.PullResponse{ByDigests: isPacked}
+			wireform.SetItems(&pages[i], &machine.CopyPage{Packed: []byte{'k', 1, 'a' + byte(i), 0}})
+		}
+		PrependItems(&pages[0], &pages[1])
+		if items, ok := wireform.DecodeItems(&pages[1]); !ok || len(items) != 2 || string(items[0].Name) != "a" || string(items[1].Name) != "b" {
+			t.Errorf("packed: %t: the joined page has the items %v (undamaged: %t), want a and b", isPacked, items, ok)
+		}
 	}
 	pages[1].Packed[2] ^= 1
 	if _, ok := wireform.DecodeItems(&pages[1]); ok {
