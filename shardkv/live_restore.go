@@ -122,7 +122,7 @@ func insertCommand(q *flotillav1.InsertKeysRequest, sharding shardmap.Sharding) 
 	for _, p := range q.GetParts() {
 		part, err := insertPart(p)
 		if err == nil && (sharding.Shards == 0 || sharding.Shard(part.Name) != c.Shard) {
-			err = fmt.Errorf("it does not belong into shard %d", c.Shard)
+			err = fmt.Errorf("it does not belong to shard %d", c.Shard)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("record %q: %w", requests.ShortenKey(p.GetKey().GetName()), err)

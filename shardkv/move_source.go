@@ -190,7 +190,7 @@ func (p *pullRequest) handOff() {
 		return
 	}
 	if p.server.host.Load().delaysHandOff(p.group.id) {
-		p.busy("the group carries out a large request")
+		p.busy("the hand-off waits for a large request")
 		return
 	}
 	r, err := p.readPage(p.GetFrom())

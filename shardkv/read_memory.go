@@ -99,7 +99,7 @@ func (r *read) limitBatchResponse(response *flotillav1.Response) *flotillav1.Res
 }
 
 func refuseOversizedReply(length int) *flotillav1.Response {
-	response := busy("the caller has no room for an answer of %d bytes", length)
+	response := busy("the response has %d bytes, which exceeds the limit in the request", length)
 	response.NeedBytes = uint64(length)
 	return response
 }

@@ -39,7 +39,7 @@ func decodeFrame(q *flotillav1.Request, r Request, sharding shardmap.Sharding, u
 	case hasOtherFields || q.Spread || q.Follower || q.Consistency != flotillav1.Consistency_LINEARIZABLE:
 		return Request{}, errors.New("a request with a frame must have nothing else")
 	case kind&frame.Writes != 0 && q.Session.GetSeq() == 0:
-		return Request{}, errors.New("a frame of writes needs a number")
+		return Request{}, errors.New("a frame of writes needs a session and a sequence number")
 	}
 	var session machine.Session
 	if kind&frame.Writes != 0 {

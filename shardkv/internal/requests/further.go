@@ -36,7 +36,7 @@ func decodeFurther(q *flotillav1.Request, shardCount int) (*FurtherShards, error
 	previous := q.Shard
 	for _, shard := range shards {
 		if uint64(shard) <= previous || uint64(shard) >= uint64(shardCount) {
-			return nil, errors.New("further shards must exist, and ascend from the request's shard")
+			return nil, errors.New("further shards must exist, and follow the request's shard in ascending order")
 		}
 		previous = uint64(shard)
 	}

@@ -27,7 +27,7 @@ func decodeProgram(q *flotillav1.Request, r Request, sharding shardmap.Sharding)
 	p.IsDryRun = q.Ops[0].GetRun().GetDryRun()
 	p.Commands = make([]batches.Command, 0, len(q.Ops))
 	if len(q.Otherwise) > 0 {
-		return Request{}, fmt.Errorf("a request with Redis commands must not have operations for the case that a compare does not hold")
+		return Request{}, fmt.Errorf("a request with Redis commands must not have an otherwise branch")
 	}
 	// scripts maps the name of a script to the 1-based position of the command that has its source.
 	var scripts map[string]int
@@ -68,7 +68,7 @@ func decodeProgram(q *flotillav1.Request, r Request, sharding shardmap.Sharding)
 		args, size := cloneArgs(run.GetArgs(), borrowedArg)
 		for _, position := range run.GetKeys() {
 			if int(position) >= len(args) {
-				return Request{}, fmt.Errorf("argument %d of a command is not there", position)
+				return Request{}, fmt.Errorf("a command has no argument %d", position)
 			}
 		}
 		otherKeys, otherBytes := cloneArgs(run.GetOthers(), -1 /* borrowedIndex */)

@@ -105,7 +105,7 @@ func (t *TxnStep) Parts() []machine.TxnPart {
 // decodeTxn validates a step of a transaction and decodes it. The result shares memory with q.
 func decodeTxn(q *flotillav1.Request, r Request, sharding shardmap.Sharding) (Request, error) {
 	if len(q.Ops)+len(q.Otherwise)+len(q.Compares) != 0 || q.Outcome != nil {
-		return Request{}, fmt.Errorf("a step of a transaction must not have operations, compares or a question of its own: they belong to its parts")
+		return Request{}, fmt.Errorf("a step of a transaction must have its operations and compares in its parts, and must not ask for an outcome")
 	}
 	t := q.Txn
 	c := txnChecker{checker: checker{sharding: sharding}, requestShard: r.Shard}
