@@ -370,9 +370,10 @@ func TestSourceFails(t *testing.T) {
 }
 
 func TestTooMuchWork(t *testing.T) {
-	c := &fakeStore{stored: map[string]Stored{"a": {Version: 1, Body: make([]byte, limits.ValueBytesMax)}}}
+	const valueBytes = 64 << 10 // It needs no pages, which would add work of their own.
+	c := &fakeStore{stored: map[string]Stored{"a": {Version: 1, Body: make([]byte, valueBytes)}}}
 	s := New(c, 1)
-	for range limits.RequestWorkBytesMax/limits.ValueBytesMax - 1 {
+	for range limits.RequestWorkBytesMax/valueBytes - 1 {
 		s.Key([]byte("b")).SetBytes(s.Key([]byte("a")).Bytes(), 0)
 	}
 	if s.TooMuch() {
