@@ -268,7 +268,7 @@ func (c *Controller) WaitingFor() []string {
 	refusal, isUnanswered := c.registration.get()
 	obstacle, ignored := c.options.Joining()
 	isAlone := id.Node == 0 && len(c.peerAddrs()) == 0
-	oldDataWait := c.oldDataWait.Load()
+	oldDataWait, m := c.oldDataWait.Load(), c.maps.Current()
 	switch {
 	case oldDataWait != nil:
 		return []string{*oldDataWait}
@@ -284,9 +284,9 @@ func (c *Controller) WaitingFor() []string {
 		return []string{"init"}
 	case id.Node == 0:
 		return []string{"registration"}
-	case c.maps.Current() == nil:
+	case m == nil:
 		return []string{"the shard map"}
-	case c.maps.Current().Level < protocol.Serving:
+	case m.Level < protocol.Serving:
 		return []string{fmt.Sprintf("feature level %d, which the leader of the config group sets. If that runs release %s, all nodes must be up",
 			protocol.Serving, protocol.Release(protocol.Serving))}
 	}

@@ -130,17 +130,15 @@ func raiseToServing(in TurnInput) topology.RaiseLevel {
 func (c *Controller) yieldOldGroups(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed, m := c.maps.Changed(), c.maps.Current()
-		if m == nil {
-			sleep(ctx, time.Hour, changed)
-			continue
-		}
-		if m.Level >= protocol.Serving {
-			return
-		}
-		sleep(ctx, oldDataPause, changed)
 		_, host, _ := c.parts()
-		if c.maps.Current().Level < protocol.Serving && host != nil {
+		switch {
+		case m == nil || host == nil:
+			sleep(ctx, time.Hour, changed, c.viewChanged())
+		case m.Level >= protocol.Serving:
+			return
+		default:
 			c.yieldGroups(ctx, host, m)
+			sleep(ctx, oldDataPause, changed)
 		}
 	}
 }
