@@ -18,6 +18,7 @@ func (n *Node) startReplicas(identity logstore.Identity, startServers func() err
 		if err := startServers(); err != nil {
 			return err
 		}
+		n.life.run(n.assignments.Follow)
 		n.ctrl.Start()
 		return nil
 	}
@@ -26,11 +27,12 @@ func (n *Node) startReplicas(identity logstore.Identity, startServers func() err
 		return err
 	}
 	n.ctrl.StartOnOldData(n.options.UpgradeData, func() bool {
-		err := n.openReplicas(identity)
-		if err != nil {
+		if err := n.openReplicas(identity); err != nil {
 			n.fail(err)
+			return false
 		}
-		return err == nil
+		n.life.run(n.assignments.Follow) // Any earlier, it could start a replica that openReplicas starts too.
+		return true
 	})
 	return nil
 }

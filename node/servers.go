@@ -202,7 +202,6 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 		})
 	}
 	n.life.running.Go(func() { s.guard.SaveClients(ctx, n.options.DataDir, n.logger) })
-	n.life.run(n.assignments.Follow)
 	n.life.run(n.partners.Run)
 	n.life.run(n.announcer.Run)
 	n.life.run(s.history.Run)

@@ -28,8 +28,13 @@ import (
 // A leader of release 0.8.0 takes step 3 only if all members answer, and serves at the old level meanwhile. So a node
 // of this build leaves the lead of groups to such nodes; see yieldOldGroups.
 
-// oldDataPause is the time between two rounds of questions to the members.
-const oldDataPause = 500 * time.Millisecond
+const (
+	// oldDataPause is the time between two rounds of questions to the members.
+	oldDataPause = 500 * time.Millisecond
+	// forcedAfter is how long even a forced node waits for silent members. Right after its start, it may not reach an old
+	// node that is running.
+	forcedAfter = 5 * time.Second
+)
 
 // errBelowServing refuses a command that the config group takes only at protocol.Serving. Callers retry.
 var errBelowServing = status.Errorf(codes.Unavailable, "the cluster is being raised to feature level %d", protocol.Serving)
@@ -45,35 +50,46 @@ func isAllowedBelowServing(command topology.Command) bool {
 
 // StartOnOldData replaces Attach and Start on a node whose files are below protocol.Serving. In the background, it waits
 // until the node may prepare them, and calls open. That function must prepare the files, call Attach and report whether it
-// has succeeded. If isForced is set, the node does not wait for members that are silent.
+// has succeeded. If isForced is set, the node waits only briefly for members that are silent.
 func (c *Controller) StartOnOldData(isForced bool, open func() bool) {
+	c.oldDataWait.Store(new("the other nodes, to upgrade old data"))
 	c.running.Go(func() {
+		defer c.oldDataWait.Store(nil)
 		if c.awaitMembers(c.ctx, isForced) && open() {
 			c.Start()
 		}
 	})
 }
 
+// CheckOpened returns an error that callers may retry while the node waits to open old data.
+func (c *Controller) CheckOpened() error {
+	if waitingFor := c.oldDataWait.Load(); waitingFor != nil {
+		return status.Errorf(codes.Unavailable, "node %s is waiting for %s", c.options.Registration.Name, *waitingFor)
+	}
+	return nil
+}
+
 // awaitMembers returns true as soon as this node may prepare its files, or false if ctx ends first.
 func (c *Controller) awaitMembers(ctx context.Context, isForced bool) bool {
-	defer c.oldDataWait.Store(nil)
 	m := c.maps.Current()
 	if m == nil { // The node has stopped during its registration, so it has no replica.
 		return true
 	}
-	for ctx.Err() == nil {
+	for began := time.Now(); ; {
 		members := askMembers(ctx, newClusterLevels(m, nil), localUpgradeSteps{c}).nodes
-		mayRaise, waitingFor := mayRaiseFiles(members, isForced)
+		if ctx.Err() != nil { // The members may only seem silent.
+			return false
+		}
+		mayRaise, waitingFor := mayRaiseFiles(members, isForced && time.Since(began) >= forcedAfter)
 		if mayRaise {
 			c.logger.Info("upgrading the data of an earlier release", "level", protocol.Serving)
 			return true
 		}
-		if last := c.oldDataWait.Swap(&waitingFor); last == nil || *last != waitingFor {
+		if last := c.oldDataWait.Swap(&waitingFor); *last != waitingFor {
 			c.logger.Warn("the data is of an earlier release, and no replica runs yet", "waiting_for", waitingFor)
 		}
 		sleep(ctx, oldDataPause)
 	}
-	return false
 }
 
 // mayRaiseFiles decides whether a node prepares its files for protocol.Serving, which ends its way back. It does so if

@@ -42,8 +42,8 @@ const (
 	completeUpgradeEvery = 5 * time.Second
 )
 
-// levelAsksMax is how many nodes are asked at once.
-const levelAsksMax = 64
+// levelAsksMax is how many nodes are asked at once. It is high, so that silent nodes do not keep others from being asked.
+const levelAsksMax = 256
 
 // upgradesServer implements the Upgrades service.
 type upgradesServer struct {

@@ -143,6 +143,9 @@ func (c *Controller) noMap() error {
 // noCluster returns why this node has no cluster: its settings contradict each other, its cluster has not admitted it, no
 // cluster exists yet, or the node cannot tell, because nobody answers at its join addresses.
 func (c *Controller) noCluster() error {
+	if err := c.CheckOpened(); err != nil {
+		return err
+	}
 	if obstacle, _ := c.options.Joining(); obstacle != "" {
 		return &undecidedError{obstacle}
 	}

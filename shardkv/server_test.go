@@ -568,6 +568,23 @@ func TestTheLeaderCommitsTheTimeWhenKeysExpire(t *testing.T) {
 	})
 }
 
+func TestAnIdleGroupEndsExpiredSessions(t *testing.T) {
+	withServer(t, func(t *testing.T, b *testServer) {
+		q := newRequest(wirePut(keyIn(0), "v"))
+		q.Session = &flotillav1.Session{ClientId: 1, BirthMs: time.Now().UnixMilli(), Seq: 1, Lowest: 1}
+		b.wantCode(b.do(q), flotillav1.Code_OK)
+		time.Sleep(time.Hour + sessionEndDelay/2)
+		if r := b.wantCode(b.do(q), flotillav1.Code_OK); !r.Replayed {
+			t.Fatal("the repeated write was not answered from the session's record")
+		}
+		time.Sleep(sessionEndDelay)
+		if d, err := machine.Digest(b.host.replica.replica, 0); err != nil || d.Answers != 0 || d.Keys != 1 {
+			t.Fatalf("the shard's digest is %+v (error %v), want one key and no recorded answers", d, err)
+		}
+		b.wantCode(b.do(q), flotillav1.Code_SESSION_EXPIRED)
+	})
+}
+
 func TestLargeAnswersAreRefused(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
 		key := keyIn(0)

@@ -3,7 +3,7 @@ package protocol
 import "strings"
 
 // A frozen group refuses clients, for example while another cluster takes over. A freeze has a name, one of the
-// constants below, which says what may happen next. From level 5 on, a frozen group can change that name without
+// constants below, which says what may happen next. A frozen group can change that name without
 // serving in between:
 //
 //	Frozen <-> Thawing

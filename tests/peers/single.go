@@ -17,9 +17,9 @@ import (
 )
 
 const (
-	// cacheMiB is the size of the caches of a single server. It is the size that Flotilla 0.4.0 always uses.
+	// cacheMiB is the size of the caches of a single server.
 	cacheMiB = 256
-	// memoryMiB is the value of --memory that gives releases after 0.4.0 caches of that size.
+	// memoryMiB is the value of --memory that gives Flotilla caches of that size.
 	memoryMiB = cacheMiB * 16 / 3
 	// singleCallers is the number of callers, and of Redis connections.
 	singleCallers = 64
@@ -68,9 +68,10 @@ func (p singlePeer) withServer(ctx context.Context, f func(*singleServer) error)
 
 // singleNodes returns the current build, and also an earlier one if earlierBinary is not empty.
 func singleNodes(binary, earlierBinary string) []singlePeer {
-	builds := []singlePeer{singleNode(ourSystem, binary, fmt.Sprintf("--memory=%dMiB", memoryMiB))}
+	memory := fmt.Sprintf("--memory=%dMiB", memoryMiB)
+	builds := []singlePeer{singleNode(ourSystem, binary, memory)}
 	if earlierBinary != "" {
-		builds = append(builds, singleNode("before", earlierBinary))
+		builds = append(builds, singleNode("before", earlierBinary, memory))
 	}
 	return builds
 }

@@ -28,7 +28,7 @@ const slowDiskRecords = 4 * cacheMiB << 20 / ycsbRecordBytes
 func runSlowDisk(ctx context.Context, args []string) error {
 	flags := flag.NewFlagSet("slow-disk", flag.ContinueOnError)
 	source := flags.String("source", "../..", "the checkout to measure")
-	beforeSource := flags.String("before-source", "", "a checkout of 0.4.0 to measure too")
+	beforeSource := flags.String("before-source", "", "an earlier checkout to measure too")
 	if err := flags.Parse(args); err != nil {
 		return err
 	}

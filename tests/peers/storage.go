@@ -22,7 +22,7 @@ const (
 func runStorage(ctx context.Context, args []string) error {
 	flags := flag.NewFlagSet("storage", flag.ContinueOnError)
 	binary := flags.String("flotilla", "../../bin/flotilla", "the binary to measure")
-	earlierBinary := flags.String("before", "", "a binary of 0.4.0 to measure too")
+	earlierBinary := flags.String("before", "", "an earlier binary to measure too")
 	gigabytes := flags.Float64("gb", 11, "the size of all large values, or 0 to leave them out")
 	if err := flags.Parse(args); err != nil {
 		return err

@@ -45,7 +45,7 @@ var ycsbWorkloadE = ycsbWorkload{name: "E", firstPercent: 95, first: (*ycsbRun).
 func runYCSB(ctx context.Context, args []string) error {
 	flags := flag.NewFlagSet("ycsb", flag.ContinueOnError)
 	binary := flags.String("flotilla", "../../bin/flotilla", "the binary to measure")
-	earlierBinary := flags.String("before", "", "a binary of 0.4.0 to measure too")
+	earlierBinary := flags.String("before", "", "an earlier binary to measure too")
 	kvrocks := flags.String("kvrocks", "kvrocks", "the Kvrocks server, or empty to leave it out")
 	withEtcd := flags.Bool("etcd", true, "measure etcd too")
 	records := flags.Int("records", 8*cacheMiB<<20/ycsbRecordBytes, "the number of records; the default fills the caches eight times")

@@ -37,7 +37,10 @@ type accessRoll struct {
 }
 
 func beginAccessRoll(t *testing.T, ca *tlstest.CA, nodes int, nodeFlags ...string) *accessRoll {
-	release := releases.Named("0.8.0")
+	return beginAccessRollFrom(t, releases.Named("0.8.0"), ca, nodes, nodeFlags...)
+}
+
+func beginAccessRollFrom(t *testing.T, release releases.Release, ca *tlstest.CA, nodes int, nodeFlags ...string) *accessRoll {
 	r := &accessRoll{release: release, old: releasedBuild(t, release), current: currentBuild(t), ca: ca}
 	newCluster(t, slices.Repeat([]build{r.old}, nodes), cluster.Shape{Shards: 16, Groups: 2, Replicas: nodes}, func(c *mixedCluster) {
 		r.mixedCluster = c

@@ -17,9 +17,6 @@ import (
 // new nodes.
 func TestReleasesShareALock(t *testing.T) {
 	r := releases.Latest()
-	if r.Level < 4 {
-		t.Skip("the release has no locks")
-	}
 	programs := []string{r.BuildProgram(t, filepath.Join(releases.Root(t), "tests/upgrade/testdata/locks")), currentProgram(t, "locks")}
 	for _, b := range []build{releasedBuild(t, r), currentBuild(t)} {
 		t.Run(b.name, func(t *testing.T) { shareALock(t, b, programs) })

@@ -71,11 +71,11 @@ func runMixedCluster(t *testing.T, programs []string, builds []build, old, curre
 	c.finishAndVerify()
 }
 
-// currentProgram builds a program of testdata with the current client, and with the build tag "present".
+// currentProgram builds a program of testdata with the current client.
 func currentProgram(t testing.TB, name string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), name+"-present")
-	if out, err := exec.Command("go", "build", "-tags", "present", "-o", path, "./testdata/"+name).CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-o", path, "./testdata/"+name).CombinedOutput(); err != nil {
 		t.Fatalf("go build: %v\n%s", err, out)
 	}
 	return path

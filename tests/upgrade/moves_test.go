@@ -78,7 +78,6 @@ func TestMovesThroughAnUpgrade(t *testing.T) {
 		t.Logf("%s has taken over a copy", c.builds[node].name)
 	}
 	takeOverVerification := func(node int) {
-		// Below feature level 6, the verification waits for the rate too.
 		c.SetSetting("copy-rate", "4MiB")
 		m := processes.StartMove(c.Cluster, movedKey(0))
 		m.WaitUntil("the hand-off", func(s *flotillav1.Move) bool { return s.Phase == "verifying" || s.Ended != "" })

@@ -15,6 +15,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
@@ -95,6 +96,9 @@ func TestAnOldClusterIsRaisedWithoutANode(t *testing.T) {
 	c.start(1, current)
 	c.waitWaiting(0, "the other nodes (n3)")
 	c.waitWaiting(1, "the other nodes (n3)")
+	if _, stderr, _ := c.Run("status"); !strings.Contains(stderr, "--upgrade-data") {
+		t.Errorf("status prints %q, want what the nodes wait for", stderr)
+	}
 
 	c.Kill(1)
 	c.startWithUpgradeData(1)
@@ -164,6 +168,21 @@ func TestOldGroupsWithoutAMajority(t *testing.T) {
 	data.checkKeys(func(got, written uint64) bool { return got == written })
 }
 
+// With enforced rights, the nodes must accept each other's questions although none has started a replica.
+func TestAnOldClusterWithTLSIsRaised(t *testing.T) {
+	t.Parallel()
+	r := beginAccessRollFrom(t, releases.Named("0.7.0"), tlstest.NewCA(t, "ca"), 3 /* nodes */)
+	r.withCommandsOf(r.old, func() {
+		r.MustRun("user", "set", "ops", "on ~* &* +@all")
+		r.MustRun("access", "enforce")
+		r.MustRun("put", "greeting", "hello")
+	})
+	r.restartAll(syscall.SIGKILL, r.current)
+	if got := r.MustRun("get", "greeting"); !strings.Contains(got, "hello") {
+		t.Errorf("got %q, want hello", got)
+	}
+}
+
 func TestAnOldFrozenClusterIsRaised(t *testing.T) {
 	t.Parallel()
 	c, data := newOldCluster(t, cluster.Shape{Shards: 8, Groups: 2})
@@ -213,10 +232,10 @@ func TestARollFromTheLastReleaseBelowItsLevel(t *testing.T) {
 		t.Errorf("a get of this build exits with %d and prints %q, want that it names the cluster's level", code, stderr)
 	}
 
-	c.start(silent, last)
+	c.waitSuccess("node", "remove", c.Nodes[silent].Name)
 	c.waitRaised()
 	c.WaitReady(upgraded)
-	for i := range c.Nodes {
+	for _, i := range c.RunningNodes() {
 		if c.builds[i] != current {
 			c.restart(i, current)
 			c.waitHealthy()

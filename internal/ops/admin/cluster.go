@@ -37,7 +37,7 @@ func groupsOn(m *flotillav1.ShardMap, node uint64) (groups []uint64) {
 // level that this build works with, Map waits for that, but no longer than CallTimeout.
 func (c *Client) Map(ctx context.Context) (*flotillav1.ShardMap, error) {
 	for deadline := time.Now().Add(CallTimeout); ; {
-		m, err := Call(ctx, c, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{Linearizable: true, AnyHash: true})
+		m, err := c.mapAtAnyLevel(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -50,9 +50,14 @@ func (c *Client) Map(ctx context.Context) (*flotillav1.ShardMap, error) {
 	}
 }
 
-// Node looks up a node by ID or name in the current shard map.
+func (c *Client) mapAtAnyLevel(ctx context.Context) (*flotillav1.ShardMap, error) {
+	return Call(ctx, c, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{Linearizable: true, AnyHash: true})
+}
+
+// Node looks up a node by ID or name in the current shard map. It works at any feature level, because an operator may
+// have to remove a node before the cluster can be raised.
 func (c *Client) Node(ctx context.Context, idOrName string) (*flotillav1.Node, error) {
-	m, err := c.Map(ctx)
+	m, err := c.mapAtAnyLevel(ctx)
 	if err != nil {
 		return nil, err
 	}

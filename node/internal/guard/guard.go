@@ -43,6 +43,8 @@ type Options struct {
 type Cluster interface {
 	// GetMap fails until Options.Users has been loaded from a shard map.
 	GetMap(context.Context, *flotillav1.GetMapRequest) (*flotillav1.ShardMap, error)
+	// CheckOpened fails while the node waits to open old data. It fetches no users until then.
+	CheckOpened() error
 	ChangeAccess(context.Context, *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error)
 	UsersRevision(context.Context, *flotillav1.GetUsersRequest) (*flotillav1.Users, error)
 	// Conns returns a connection to each address of another node.
@@ -154,6 +156,14 @@ func (c *caller) awaitUsers(ctx context.Context) error {
 	if c.login != nil && c.guard.options.Users.Table().Provisional {
 		// Return a retryable error. The client would treat a denial as final.
 		return status.Error(codes.Unavailable, "the node does not know the users yet")
+	}
+	select {
+	case <-c.guard.options.Users.Held():
+		return nil
+	default:
+	}
+	if err := c.guard.options.Cluster.CheckOpened(); err != nil {
+		return err
 	}
 	select {
 	case <-c.guard.options.Users.Held():

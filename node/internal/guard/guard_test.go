@@ -75,6 +75,8 @@ func (w *world) ChangeAccess(context.Context, *v1.ChangeAccessRequest) (*v1.Chan
 	return new(v1.ChangeAccessResponse), nil
 }
 
+func (w *world) CheckOpened() error { return nil }
+
 func (w *world) Conns(raft.NodeID) []grpc.ClientConnInterface { return nil }
 
 // publish makes w.shardMap the latest map.

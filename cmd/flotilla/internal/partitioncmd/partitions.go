@@ -32,8 +32,8 @@ func newPartitionsDrainCommand(g *cli.Globals) *cobra.Command {
 		Use:   "drain SET WORKER",
 		Short: "Move all partitions off a worker",
 		Long: `Move all partitions of WORKER to other workers, at the pace at which those can
-load them. The workers that stay must have room for all partitions. A worker of
-release 0.6.0 cannot be drained. You can repeat the command.
+load them. The workers that stay must have room for all partitions. You can
+repeat the command.
 
 The command waits until the worker is empty, unless you use --wait=false. It
 gives up if something holds the drain up for 30 s. The drain goes on even then.
@@ -62,7 +62,6 @@ func newPartitionsMoveCommand(g *cli.Globals) *cobra.Command {
 		Short: "Move a partition to a worker, and pin it there",
 		Long: `Move PARTITION to WORKER, and pin it there until "flotilla partitions unpin". A
 pinned partition still moves away while its worker is drained, gone or failing.
-A set with workers of release 0.6.0 has no pins.
 
 Each move ends the worker's rest, and lets it try a failed or parked partition
 at once. A parked partition has killed workers before, and may kill this one.

@@ -46,7 +46,7 @@ and the drains and pins. These are the states of a worker:
   resting      after a failure, it gets only what no other worker can take
   draining     it hands its partitions over; it is "drained" when it has none
   leaving      its program has called Leave
-  0.6.0        it is of release 0.6.0, and does not report what it has opened
+  unreported   its entry has no report, and the others wait until its lease ends
   lease ended  it is dead or cut off, and no other worker has removed it yet
 
 The exit code is 0 whenever the set could be read.`,

@@ -134,7 +134,7 @@ func (w *worker) checkScan(ctx context.Context, name string, selected []string, 
 	want := slices.Clone(selected)
 	if w.reverse {
 		slices.Reverse(want)
-		options = append(options, reverseOption())
+		options = append(options, client.Reverse())
 	}
 	var items []client.Item
 	for item, err := range w.client.Scan(ctx, options...) {
