@@ -28,6 +28,10 @@ func TestAMapBelowTheServingLevelIsRefused(t *testing.T) {
 		if (err == nil) != isTaken || (w.Current() != nil) != isTaken {
 			t.Errorf("at level %d, got the error %v and the map %v", level, err, w.Current())
 		}
+		w.recordFailure("other:7000", errors.New("connection refused"))
+		if !isTaken && !errors.Is(w.lastFailure(), err) {
+			t.Errorf("at level %d, a server that is down hides the reason: %v", level, w.lastFailure())
+		}
 	}
 }
 

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -72,6 +73,8 @@ type mapWatch struct {
 	watchedAddr string
 	// err is the error of the last failed attempt to get a map.
 	err error
+	// levelErr is set if the last map was refused for its feature level. It says more than that another server is down.
+	levelErr error
 	// misnamed holds the error of each server whose cluster had another name at the last attempt.
 	misnamed map[string]error
 }
@@ -151,7 +154,7 @@ func (w *mapWatch) lastFailure() error {
 			return fmt.Errorf("%w; %w", err, w.err)
 		}
 	}
-	return w.err
+	return cmp.Or(w.levelErr, w.err)
 }
 
 // areAllMisnamed reports whether there is no map, because the clusters of all servers have other names.
@@ -336,8 +339,8 @@ func (w *mapWatch) update(base mapcodec.Version, message *flotillav1.ShardMap) (
 	if w.current == nil && clustername.Differ(w.clusterName, v.Map.ClusterName) {
 		return v, fmt.Errorf("%w: %q, not %q", errMisnamed, v.Map.ClusterName, w.clusterName)
 	}
-	if err := protocol.CheckServing(v.Map.Level); err != nil {
-		return v, err
+	if w.levelErr = protocol.CheckServing(v.Map.Level); w.levelErr != nil {
+		return v, w.levelErr
 	}
 	if w.current != nil && v.Map.Revision <= w.current.Revision {
 		return v, nil
