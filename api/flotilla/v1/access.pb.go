@@ -21,15 +21,14 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// If latest or await_revision is set, the response has only the revision. Release 0.3.0 ignores both.
+// If latest or await_revision is set, the response has only the revision.
 type GetUsersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// latest asks the config group, with a linearizable read.
 	Latest bool `protobuf:"varint,1,opt,name=latest,proto3" json:"latest,omitempty"`
 	// await_revision delays the response until the node has stored this revision of the users, for up to two seconds.
 	AwaitRevision uint64 `protobuf:"varint,2,opt,name=await_revision,json=awaitRevision,proto3" json:"await_revision,omitempty"`
-	// limits adds the rules max-rate=N and max-connections=N to the users that have such limits. Releases up to 0.6.0
-	// cannot parse these rules, and ignore the field.
+	// limits adds the rules max-rate=N and max-connections=N to the users that have such limits.
 	Limits        bool `protobuf:"varint,3,opt,name=limits,proto3" json:"limits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -224,7 +223,6 @@ type ChangeAccessRequest_Restore struct {
 }
 
 type ChangeAccessRequest_MissingRights struct {
-	// missing_rights needs feature level 8.
 	MissingRights *MissingRights `protobuf:"bytes,6,opt,name=missing_rights,json=missingRights,proto3,oneof"`
 }
 
@@ -388,8 +386,8 @@ func (x *MissingRights) GetEnforcement() bool {
 type SetUser struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// rules holds the arguments of ACL SETUSER. From feature level 7 on, they may include max-rate=N and
-	// max-connections=N, where 0 means unlimited.
+	// rules holds the arguments of ACL SETUSER. They may include max-rate=N and max-connections=N, where 0 means
+	// unlimited.
 	Rules         [][]byte `protobuf:"bytes,2,rep,name=rules,proto3" json:"rules,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -889,8 +887,8 @@ type SeenClient struct {
 	LastMs int64 `protobuf:"varint,5,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"`
 	// problem says why the client is refused once rights are enforced. It is empty if the client is accepted.
 	Problem string `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`
-	// is_server is true if the client's certificate is also valid for a server. It is absent if release 0.8.0 or
-	// an earlier one has recorded the client.
+	// is_server is true if the client's certificate is also valid for a server. It is absent if a node without feature
+	// level 9 has recorded the client.
 	IsServer *bool `protobuf:"varint,7,opt,name=is_server,json=isServer,proto3,oneof" json:"is_server,omitempty"`
 	// may_be_node is true if the client needs no user, provided that a node has its common name.
 	MayBeNode     bool `protobuf:"varint,8,opt,name=may_be_node,json=mayBeNode,proto3" json:"may_be_node,omitempty"`

@@ -28,7 +28,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Access manages users and their rights. Any node accepts any call. Releases before 0.3.0 do not have this service.
+// Access manages users and their rights. Any node accepts any call.
 type AccessClient interface {
 	// GetUsers returns the node's copy of the users, even while the config group has no majority. It always includes
 	// the user default.
@@ -82,7 +82,7 @@ func (c *accessClient) GetAccessRecord(ctx context.Context, in *GetAccessRecordR
 // All implementations must embed UnimplementedAccessServer
 // for forward compatibility.
 //
-// Access manages users and their rights. Any node accepts any call. Releases before 0.3.0 do not have this service.
+// Access manages users and their rights. Any node accepts any call.
 type AccessServer interface {
 	// GetUsers returns the node's copy of the users, even while the config group has no majority. It always includes
 	// the user default.

@@ -520,8 +520,7 @@ type StatePiece struct {
 	// mark is only set in the first piece.
 	Mark *StateMark `protobuf:"bytes,1,opt,name=mark,proto3" json:"mark,omitempty"`
 	Data []byte     `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
-	// broken_keys has the stored names of the values that lack a page. It is only set in the last piece. Releases up to
-	// 0.5.0 do not set it.
+	// broken_keys has the stored names of the values that lack a page. It is only set in the last piece.
 	BrokenKeys    [][]byte `protobuf:"bytes,3,rep,name=broken_keys,json=brokenKeys,proto3" json:"broken_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -730,7 +729,7 @@ type ReadLogResponse struct {
 	// gone is true if the replica no longer has the first requested entry.
 	Gone bool `protobuf:"varint,4,opt,name=gone,proto3" json:"gone,omitempty"`
 	// has_shards is true if the replica has a shard or a copy of one. Then this cannot be the end of a removed group's
-	// log. Releases up to 0.3.0 do not set it.
+	// log.
 	HasShards     bool `protobuf:"varint,5,opt,name=has_shards,json=hasShards,proto3" json:"has_shards,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1062,7 +1061,7 @@ type CloseRequest struct {
 	// OPEN_SOON is refused if the group has seen a higher LoadRequest.round. HOLD is refused if a later follow process
 	// has begun. Zero turns both checks off.
 	Round uint64 `protobuf:"varint,8,opt,name=round,proto3" json:"round,omitempty"`
-	// standby is for HOLD. Groups below feature level 5 ignore it.
+	// standby is for HOLD.
 	Standby       *StandbyReport `protobuf:"bytes,9,opt,name=standby,proto3" json:"standby,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1571,7 +1570,7 @@ type ListKeysRequest struct {
 	Prefix []byte `protobuf:"bytes,4,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// after is the exclusive lower bound of the names.
 	After []byte `protobuf:"bytes,5,opt,name=after,proto3" json:"after,omitempty"`
-	// with_records asks for the keys' records, without their pages, instead of digests. Releases up to 0.4.0 ignore it.
+	// with_records asks for the keys' records, without their pages, instead of digests.
 	WithRecords   bool `protobuf:"varint,6,opt,name=with_records,json=withRecords,proto3" json:"with_records,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1740,8 +1739,7 @@ type KeyDigest struct {
 	// sum is computed like SumResponse.sum.
 	Sum      *CopyDigest `protobuf:"bytes,2,opt,name=sum,proto3" json:"sum,omitempty"`
 	ExpireAt int64       `protobuf:"varint,3,opt,name=expire_at,json=expireAt,proto3" json:"expire_at,omitempty"`
-	// pages_id is the ID of the key's pages, on which sum depends. It is 0 if there are none. Releases up to 0.6.0 do not
-	// set it.
+	// pages_id is the ID of the key's pages, on which sum depends. It is 0 if there are none.
 	PagesId       uint64 `protobuf:"varint,4,opt,name=pages_id,json=pagesId,proto3" json:"pages_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

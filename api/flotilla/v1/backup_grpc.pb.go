@@ -425,8 +425,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// BackupLocations remembers where the cluster has stored backups. Any node accepts any call. Releases before 0.9.0 do not
-// have this service, and nothing is remembered below feature level 9.
+// BackupLocations remembers where the cluster has stored backups. Any node accepts any call. It needs feature level 9.
 type BackupLocationsClient interface {
 	// RememberLocation notes that a location has a backup. It may be repeated.
 	RememberLocation(ctx context.Context, in *RememberLocationRequest, opts ...grpc.CallOption) (*RememberLocationResponse, error)
@@ -466,8 +465,7 @@ func (c *backupLocationsClient) FindLocation(ctx context.Context, in *FindLocati
 // All implementations must embed UnimplementedBackupLocationsServer
 // for forward compatibility.
 //
-// BackupLocations remembers where the cluster has stored backups. Any node accepts any call. Releases before 0.9.0 do not
-// have this service, and nothing is remembered below feature level 9.
+// BackupLocations remembers where the cluster has stored backups. Any node accepts any call. It needs feature level 9.
 type BackupLocationsServer interface {
 	// RememberLocation notes that a location has a backup. It may be repeated.
 	RememberLocation(context.Context, *RememberLocationRequest) (*RememberLocationResponse, error)

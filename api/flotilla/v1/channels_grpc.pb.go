@@ -26,8 +26,8 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Channels gives clients the messages that SUBSCRIBE and PSUBSCRIBE receive at the Redis port. Nodes have it since
-// release 0.4.0. To publish, run the command PUBLISH through the KV service.
+// Channels gives clients the messages that SUBSCRIBE and PSUBSCRIBE receive at the Redis port. To publish, run the
+// command PUBLISH through the KV service.
 type ChannelsClient interface {
 	// Subscribe works at any node. The first response confirms that the subscriptions are in effect in the whole
 	// cluster. Without messages, an empty response follows each second. Messages are not stored, so those between two
@@ -69,8 +69,8 @@ type Channels_SubscribeClient = grpc.ServerStreamingClient[SubscribeResponse]
 // All implementations must embed UnimplementedChannelsServer
 // for forward compatibility.
 //
-// Channels gives clients the messages that SUBSCRIBE and PSUBSCRIBE receive at the Redis port. Nodes have it since
-// release 0.4.0. To publish, run the command PUBLISH through the KV service.
+// Channels gives clients the messages that SUBSCRIBE and PSUBSCRIBE receive at the Redis port. To publish, run the
+// command PUBLISH through the KV service.
 type ChannelsServer interface {
 	// Subscribe works at any node. The first response confirms that the subscriptions are in effect in the whole
 	// cluster. Without messages, an empty response follows each second. Messages are not stored, so those between two

@@ -197,7 +197,7 @@ type ReadCheckpointRequest struct {
 	// The piece ends with the record that brings it to bytes_max.
 	BytesMax   int64 `protobuf:"varint,5,opt,name=bytes_max,json=bytesMax,proto3" json:"bytes_max,omitempty"`
 	DigestOnly bool  `protobuf:"varint,6,opt,name=digest_only,json=digestOnly,proto3" json:"digest_only,omitempty"`
-	// paced is true if the read is background work, which may pause for clients. Releases up to 0.5.0 ignore it.
+	// paced is true if the read is background work, which may pause for clients.
 	Paced         bool `protobuf:"varint,7,opt,name=paced,proto3" json:"paced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -166,7 +166,7 @@ type ClientUsage struct {
 	Host string `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
 	// name is the name that the client has given itself.
 	Name string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
-	// login is the user that a client of the etcd port has authenticated as. Releases up to 0.6.0 leave it empty.
+	// login is the user that a client of the etcd port has authenticated as.
 	Login         string `protobuf:"bytes,14,opt,name=login,proto3" json:"login,omitempty"`
 	Requests      int64  `protobuf:"varint,5,opt,name=requests,proto3" json:"requests,omitempty"`
 	Refusals      int64  `protobuf:"varint,6,opt,name=refusals,proto3" json:"refusals,omitempty"`
@@ -175,7 +175,7 @@ type ClientUsage struct {
 	// waited_us is the sum of the waits for memory or a processor that ended in the interval.
 	WaitedUs int64 `protobuf:"varint,9,opt,name=waited_us,json=waitedUs,proto3" json:"waited_us,omitempty"`
 	// timed_us is the measured processor time of the programs and scans that ended in the interval, on any node. The
-	// client's cost is this plus 10 microseconds for each request and for every 4 KiB. Releases up to 0.6.0 report 0.
+	// client's cost is this plus 10 microseconds for each request and for every 4 KiB.
 	TimedUs int64 `protobuf:"varint,13,opt,name=timed_us,json=timedUs,proto3" json:"timed_us,omitempty"`
 	// The following fields describe the end of the interval.
 	Connections   int64 `protobuf:"varint,10,opt,name=connections,proto3" json:"connections,omitempty"`

@@ -21,7 +21,6 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// All reasons except RESTORE need feature level 4.
 type Closure_Reason int32
 
 const (

@@ -78,13 +78,11 @@ type InitRequest struct {
 	// replace_after_ms is how long a node may be silent before its replicas are rebuilt elsewhere. Zero selects the
 	// default.
 	ReplaceAfterMs uint64 `protobuf:"varint,4,opt,name=replace_after_ms,json=replaceAfterMs,proto3" json:"replace_after_ms,omitempty"`
-	// auto_groups lets the planner add and remove groups. It needs feature level 4.
+	// auto_groups lets the planner add and remove groups.
 	AutoGroups bool `protobuf:"varint,5,opt,name=auto_groups,json=autoGroups,proto3" json:"auto_groups,omitempty"`
 	// cluster_name is the name of the new cluster. Empty selects the name with which the called node was started, if any.
-	// It needs feature level 6.
 	ClusterName string `protobuf:"bytes,6,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
-	// slot_shards replaces shards, which must then be 0, to create a cluster with the hash SLOTS. So releases up to 0.5.0
-	// refuse the request, instead of creating a cluster with the wrong hash.
+	// slot_shards replaces shards, which must then be 0, to create a cluster with the hash SLOTS.
 	SlotShards    uint32 `protobuf:"varint,7,opt,name=slot_shards,json=slotShards,proto3" json:"slot_shards,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -239,7 +237,7 @@ func (x *InitResponse) GetLastingWarnings() []string {
 	return nil
 }
 
-// InitRefusal is a detail of each error of Init. Releases up to 0.5.0 send none.
+// InitRefusal is a detail of each error of Init.
 type InitRefusal struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// protocol is the highest feature level that the called node's build supports.
@@ -634,8 +632,8 @@ type WatchMapRequest struct {
 	Origin bool `protobuf:"varint,2,opt,name=origin,proto3" json:"origin,omitempty"`
 	// users includes the users in the maps. Only nodes may set it.
 	Users bool `protobuf:"varint,3,opt,name=users,proto3" json:"users,omitempty"`
-	// If changes_since is set, maps may be sent as changes. It is the digest of the caller's map, or 0 if the caller
-	// has none. Releases up to 0.3.0 ignore it, and send whole maps.
+	// If changes_since is set, maps may be sent as changes. It is the digest of the caller's map, or 0 if the caller has
+	// none.
 	ChangesSince *uint64 `protobuf:"fixed64,4,opt,name=changes_since,json=changesSince,proto3,oneof" json:"changes_since,omitempty"`
 	// With origin and only_fresh, no map is sent at all unless the node's replica of the config group is up to date.
 	OnlyFresh bool `protobuf:"varint,5,opt,name=only_fresh,json=onlyFresh,proto3" json:"only_fresh,omitempty"`
@@ -730,7 +728,7 @@ type ShardMap struct {
 	Level uint32 `protobuf:"varint,7,opt,name=level,proto3" json:"level,omitempty"`
 	// users is only sent to nodes. It is absent if the users were never changed.
 	Users *Users `protobuf:"bytes,8,opt,name=users,proto3" json:"users,omitempty"`
-	// replicas is the desired number of replicas of each data group. It is 0 below feature level 4.
+	// replicas is the desired number of replicas of each data group.
 	Replicas uint32 `protobuf:"varint,9,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	// copy_rate limits each node's copies, in bytes per second. Zero selects the defaults.
 	CopyRate uint64 `protobuf:"varint,10,opt,name=copy_rate,json=copyRate,proto3" json:"copy_rate,omitempty"`
@@ -742,14 +740,14 @@ type ShardMap struct {
 	Digest uint64 `protobuf:"fixed64,14,opt,name=digest,proto3" json:"digest,omitempty"`
 	// change is absent if this is a whole map.
 	Change *MapChange `protobuf:"bytes,15,opt,name=change,proto3" json:"change,omitempty"`
-	// verify_every_ms is the setting verify-every. It is 0 if that is off, and below feature level 5.
+	// verify_every_ms is the setting verify-every. It is 0 if that is off.
 	VerifyEveryMs uint64 `protobuf:"varint,16,opt,name=verify_every_ms,json=verifyEveryMs,proto3" json:"verify_every_ms,omitempty"`
-	// cluster_name is the setting cluster-name. It is empty if the cluster has no name, and below feature level 6.
+	// cluster_name is the setting cluster-name. It is empty if the cluster has no name.
 	ClusterName string  `protobuf:"bytes,17,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
 	Hash        KeyHash `protobuf:"varint,18,opt,name=hash,proto3,enum=flotilla.v1.KeyHash" json:"hash,omitempty"`
-	// keyspace_events is the setting notify-keyspace-events. It is empty if that was never set, and below feature level 8.
+	// keyspace_events is the setting notify-keyspace-events. It is empty if that was never set.
 	KeyspaceEvents string `protobuf:"bytes,19,opt,name=keyspace_events,json=keyspaceEvents,proto3" json:"keyspace_events,omitempty"`
-	// copy_min_rate is the setting copy-min-rate, in bytes per second. It is 0 if that is off, and below feature level 8.
+	// copy_min_rate is the setting copy-min-rate, in bytes per second. It is 0 if that is off.
 	CopyMinRate uint64 `protobuf:"varint,20,opt,name=copy_min_rate,json=copyMinRate,proto3" json:"copy_min_rate,omitempty"`
 	// lost_shards lists the shards that their groups lack after a recovery, in ascending order. It is only sent to nodes.
 	LostShards []uint32 `protobuf:"varint,21,rep,packed,name=lost_shards,json=lostShards,proto3" json:"lost_shards,omitempty"`
@@ -1029,8 +1027,8 @@ type Users struct {
 	NodeCertificates []*NodeCertificate `protobuf:"bytes,4,rep,name=node_certificates,json=nodeCertificates,proto3" json:"node_certificates,omitempty"`
 	// former_users has digests of the names of deleted users.
 	FormerUsers []uint64 `protobuf:"fixed64,5,rep,packed,name=former_users,json=formerUsers,proto3" json:"former_users,omitempty"`
-	// has_node_password is true if the node that answers GetUsers has a password for the user default in its options. It is
-	// set together with users. Releases up to 0.8.0 never set it.
+	// has_node_password is true if the node that answers GetUsers has a password for the user default in its options. It
+	// is set together with users. A node that does not support feature level 9 never sets it.
 	HasNodePassword bool `protobuf:"varint,6,opt,name=has_node_password,json=hasNodePassword,proto3" json:"has_node_password,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -1623,12 +1621,10 @@ type ClusterStatus struct {
 	// replicas is the desired number of replicas of each data group, or 0 if unknown.
 	Replicas uint32 `protobuf:"varint,15,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	// advice lists changes that would make the cluster work better.
-	Advice []string `protobuf:"bytes,16,rep,name=advice,proto3" json:"advice,omitempty"`
-	// The verification is absent below feature level 5.
+	Advice       []string      `protobuf:"bytes,16,rep,name=advice,proto3" json:"advice,omitempty"`
 	Verification *Verification `protobuf:"bytes,17,opt,name=verification,proto3" json:"verification,omitempty"`
-	// Releases up to 0.4.0 report neither health nor progress.
-	Health   *HealthFacts  `protobuf:"bytes,20,opt,name=health,proto3" json:"health,omitempty"`
-	Progress *CopyProgress `protobuf:"bytes,21,opt,name=progress,proto3" json:"progress,omitempty"`
+	Health       *HealthFacts  `protobuf:"bytes,20,opt,name=health,proto3" json:"health,omitempty"`
+	Progress     *CopyProgress `protobuf:"bytes,21,opt,name=progress,proto3" json:"progress,omitempty"`
 	// cluster_name is empty if the cluster has no name.
 	ClusterName string  `protobuf:"bytes,22,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
 	Hash        KeyHash `protobuf:"varint,23,opt,name=hash,proto3,enum=flotilla.v1.KeyHash" json:"hash,omitempty"`
@@ -1950,7 +1946,7 @@ type NodeStatus struct {
 	// led_bytes is the total size of the groups that the node leads.
 	LedBytes uint64 `protobuf:"varint,12,opt,name=led_bytes,json=ledBytes,proto3" json:"led_bytes,omitempty"`
 	Cores    uint32 `protobuf:"varint,13,opt,name=cores,proto3" json:"cores,omitempty"` // 0 if unknown
-	// The vitals are absent if the node is down, or runs a release up to 0.4.0.
+	// The vitals are absent if the node is down.
 	Vitals *Vitals `protobuf:"bytes,20,opt,name=vitals,proto3" json:"vitals,omitempty"`
 	// not_ready lists what the node is waiting for before it is ready.
 	NotReady []string `protobuf:"bytes,21,rep,name=not_ready,json=notReady,proto3" json:"not_ready,omitempty"`
@@ -2282,7 +2278,7 @@ type GroupSize struct {
 	// unusual lists the shards that are far larger or smaller than the others, in ascending order.
 	Unusual []*ShardSize `protobuf:"bytes,3,rep,name=unusual,proto3" json:"unusual,omitempty"`
 	// nearly_full_etcds counts the virtual etcds that are close to their limit of bytes, and fullest_etcds lists a few of
-	// them. Releases up to 0.7.0 report none.
+	// them.
 	NearlyFullEtcds uint64      `protobuf:"varint,4,opt,name=nearly_full_etcds,json=nearlyFullEtcds,proto3" json:"nearly_full_etcds,omitempty"`
 	FullestEtcds    []*EtcdSize `protobuf:"bytes,5,rep,name=fullest_etcds,json=fullestEtcds,proto3" json:"fullest_etcds,omitempty"`
 	unknownFields   protoimpl.UnknownFields
@@ -2678,15 +2674,15 @@ type GetNodeReportRequest struct {
 	RequestsAfterMs int64 `protobuf:"varint,4,opt,name=requests_after_ms,json=requestsAfterMs,proto3" json:"requests_after_ms,omitempty"`
 	// slow includes the latest slow requests of clients.
 	Slow bool `protobuf:"varint,5,opt,name=slow,proto3" json:"slow,omitempty"`
-	// groups_after restricts the report to the groups that have changed since this revision. Zero selects all groups.
-	// If it is set, the report has the new revision. Releases up to 0.1.0 ignore it, and include all groups.
+	// groups_after restricts the report to the groups that have changed since this revision. Zero selects all groups. If
+	// it is set, the report has the new revision.
 	GroupsAfter *uint64 `protobuf:"varint,6,opt,name=groups_after,json=groupsAfter,proto3,oneof" json:"groups_after,omitempty"`
-	// only_keys restricts the report to node_id and keys. Releases up to 0.3.0 ignore it.
+	// only_keys restricts the report to node_id and keys.
 	OnlyKeys bool `protobuf:"varint,15,opt,name=only_keys,json=onlyKeys,proto3" json:"only_keys,omitempty"`
 	// campaigns_last tells the node whether it is slow or distant, and should let other nodes win elections. Only the
-	// leader of the config group sets it. Releases up to 0.6.0 ignore it.
+	// leader of the config group sets it.
 	CampaignsLast *bool `protobuf:"varint,16,opt,name=campaigns_last,json=campaignsLast,proto3,oneof" json:"campaigns_last,omitempty"`
-	// Only the leader of the config group sets idle_goals, for the members of that group. Releases up to 0.7.0 ignore it.
+	// Only the leader of the config group sets idle_goals, for the members of that group.
 	IdleGoals     *IdleGoals `protobuf:"bytes,17,opt,name=idle_goals,json=idleGoals,proto3" json:"idle_goals,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2799,12 +2795,12 @@ type NodeReport struct {
 	Moves []*MoveReport `protobuf:"bytes,8,rep,name=moves,proto3" json:"moves,omitempty"`
 	// loads lists the groups that this node leads, unless they are idle.
 	Loads []*GroupLoad `protobuf:"bytes,9,rep,name=loads,proto3" json:"loads,omitempty"`
-	// follower_loads has the reads of groups that this node does not lead. Releases up to 0.4.0 report none.
+	// follower_loads has the reads of groups that this node does not lead.
 	FollowerLoads []*GroupLoad `protobuf:"bytes,31,rep,name=follower_loads,json=followerLoads,proto3" json:"follower_loads,omitempty"`
 	// replica is the replica that replica_of has asked for.
 	Replica  *LocalReplica `protobuf:"bytes,10,opt,name=replica,proto3" json:"replica,omitempty"`
 	Warnings []string      `protobuf:"bytes,11,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	// version names the release and the commit. Empty means 0.1.0.
+	// version names the release and the commit.
 	Version string `protobuf:"bytes,12,opt,name=version,proto3" json:"version,omitempty"`
 	// protocol is the highest feature level that the node's build supports. Zero means 1.
 	Protocol uint32 `protobuf:"varint,13,opt,name=protocol,proto3" json:"protocol,omitempty"`
@@ -2814,7 +2810,7 @@ type NodeReport struct {
 	TxnWaits []*TxnWait `protobuf:"bytes,15,rep,name=txn_waits,json=txnWaits,proto3" json:"txn_waits,omitempty"`
 	// Only nodes with an up-to-date replica of the config group report absences.
 	Absences []*Absence `protobuf:"bytes,16,rep,name=absences,proto3" json:"absences,omitempty"`
-	// Only nodes with a replica of the config group report maintenances, from feature level 7 on.
+	// Only nodes with a replica of the config group report maintenances.
 	Maintenances *Maintenances `protobuf:"bytes,140,opt,name=maintenances,proto3" json:"maintenances,omitempty"`
 	// disk_free and disk_total are in bytes, and describe the disk of the data directory. A total of 0 means unknown.
 	DiskFree  uint64 `protobuf:"varint,17,opt,name=disk_free,json=diskFree,proto3" json:"disk_free,omitempty"`
@@ -2832,7 +2828,7 @@ type NodeReport struct {
 	// group_replicas is the desired number of replicas of each group. It is 0 if the node has no replica of the config
 	// group.
 	GroupReplicas uint32 `protobuf:"varint,24,opt,name=group_replicas,json=groupReplicas,proto3" json:"group_replicas,omitempty"`
-	// snapshots is in no particular order. Releases up to 0.3.0 report none.
+	// snapshots is in no particular order.
 	Snapshots []*SnapshotProgress `protobuf:"bytes,25,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
 	// cores is the number of cores that the node may use, or 0 if unknown.
 	Cores uint32 `protobuf:"varint,26,opt,name=cores,proto3" json:"cores,omitempty"`
@@ -2844,29 +2840,27 @@ type NodeReport struct {
 	// group reports them.
 	PlannerWarnings []string `protobuf:"bytes,28,rep,name=planner_warnings,json=plannerWarnings,proto3" json:"planner_warnings,omitempty"`
 	PlannerAdvice   []string `protobuf:"bytes,29,rep,name=planner_advice,json=plannerAdvice,proto3" json:"planner_advice,omitempty"`
-	// uptime_ms is the time since the node's last start. Releases up to 0.4.0 report 0.
+	// uptime_ms is the time since the node's last start.
 	UptimeMs int64 `protobuf:"varint,38,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
-	// failures lists the node's latest failures, oldest first. Releases up to 0.4.0 report none.
+	// failures lists the node's latest failures, oldest first.
 	Failures []*NodeFailure `protobuf:"bytes,39,rep,name=failures,proto3" json:"failures,omitempty"`
 	// keys is only set with only_keys.
-	Keys *KeyCounts `protobuf:"bytes,40,opt,name=keys,proto3" json:"keys,omitempty"`
-	// Releases up to 0.4.0 report no checks.
+	Keys   *KeyCounts  `protobuf:"bytes,40,opt,name=keys,proto3" json:"keys,omitempty"`
 	Checks *NodeChecks `protobuf:"bytes,45,opt,name=checks,proto3" json:"checks,omitempty"`
 	// Only the leader of the config group reports the recorded checks.
 	RecordedChecks *RecordedChecks `protobuf:"bytes,46,opt,name=recorded_checks,json=recordedChecks,proto3" json:"recorded_checks,omitempty"`
 	// The text of each concern is also among the warnings.
 	Concerns []*Concern `protobuf:"bytes,50,rep,name=concerns,proto3" json:"concerns,omitempty"`
 	Vitals   *Vitals    `protobuf:"bytes,51,opt,name=vitals,proto3" json:"vitals,omitempty"`
-	// Releases up to 0.6.0 report no links.
-	Links *Links `protobuf:"bytes,165,opt,name=links,proto3" json:"links,omitempty"`
+	Links    *Links     `protobuf:"bytes,165,opt,name=links,proto3" json:"links,omitempty"`
 	// Only the leader of the config group reports its oversight.
 	Oversight *Oversight `protobuf:"bytes,52,opt,name=oversight,proto3" json:"oversight,omitempty"`
 	// The leader of the config group reports the progress, and for some seconds so does its predecessor.
 	Progress *CopyProgress `protobuf:"bytes,53,opt,name=progress,proto3" json:"progress,omitempty"`
-	// map_revision is the revision of the shard map that the node obeys. Releases up to 0.5.0 report 0.
+	// map_revision is the revision of the shard map that the node obeys.
 	MapRevision uint64 `protobuf:"varint,110,opt,name=map_revision,json=mapRevision,proto3" json:"map_revision,omitempty"`
 	// background_limit is the rate of the background work that the node accepts now. Its unit is the work of reading one
-	// byte a second. Zero means no limit, or a release up to 0.5.0.
+	// byte a second. Zero means no limit.
 	BackgroundLimit int64 `protobuf:"varint,111,opt,name=background_limit,json=backgroundLimit,proto3" json:"background_limit,omitempty"`
 	// background_slowed is true if background work on the node has paused for clients in the last seconds.
 	BackgroundSlowed bool `protobuf:"varint,112,opt,name=background_slowed,json=backgroundSlowed,proto3" json:"background_slowed,omitempty"`
@@ -3378,7 +3372,7 @@ type GroupKeys struct {
 	Group uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
 	// databases has the number of keys in database 0, 1 and so on.
 	Databases []int64 `protobuf:"varint,2,rep,packed,name=databases,proto3" json:"databases,omitempty"`
-	// expiring says how many of these keys have an expiry time. Releases up to 0.4.0 leave it empty.
+	// expiring says how many of these keys have an expiry time.
 	Expiring      []int64 `protobuf:"varint,3,rep,packed,name=expiring,proto3" json:"expiring,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3446,7 +3440,7 @@ type SnapshotProgress struct {
 	ReceivedBytes int64 `protobuf:"varint,3,opt,name=received_bytes,json=receivedBytes,proto3" json:"received_bytes,omitempty"`
 	// queued is true while the snapshot waits for others to finish.
 	Queued bool `protobuf:"varint,4,opt,name=queued,proto3" json:"queued,omitempty"`
-	// written_bytes is the disk space that the received bytes take. Releases up to 0.5.0 report 0.
+	// written_bytes is the disk space that the received bytes take.
 	WrittenBytes  int64 `protobuf:"varint,5,opt,name=written_bytes,json=writtenBytes,proto3" json:"written_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3698,7 +3692,7 @@ type SlowRequest struct {
 	SpentUs int64 `protobuf:"varint,14,opt,name=spent_us,json=spentUs,proto3" json:"spent_us,omitempty"`
 	// log_us is the part of spent_us for logging, replicating and applying.
 	LogUs int64 `protobuf:"varint,15,opt,name=log_us,json=logUs,proto3" json:"log_us,omitempty"`
-	// user is the client's user. Releases up to 0.6.0 leave it empty.
+	// user is the client's user.
 	User          string `protobuf:"bytes,16,opt,name=user,proto3" json:"user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3919,11 +3913,10 @@ type ShardLoad struct {
 	BytesPerS uint64 `protobuf:"varint,4,opt,name=bytes_per_s,json=bytesPerS,proto3" json:"bytes_per_s,omitempty"`
 	// hot_keys is sorted hottest first, and only set on request.
 	HotKeys []*HotKey `protobuf:"bytes,5,rep,name=hot_keys,json=hotKeys,proto3" json:"hot_keys,omitempty"`
-	// local_reads_per_s is the part of reads_per_s that this replica would also get as a follower. Below feature level
-	// 5, the planner leaves it out.
+	// local_reads_per_s is the part of reads_per_s that this replica would also get as a follower.
 	LocalReadsPerS uint64 `protobuf:"varint,6,opt,name=local_reads_per_s,json=localReadsPerS,proto3" json:"local_reads_per_s,omitempty"`
 	// timed_us_per_s is the measured processor time of programs and scans. The shard's cost is this plus 10 microseconds
-	// for each operation and for every 4 KiB. Releases up to 0.6.0 report 0.
+	// for each operation and for every 4 KiB.
 	TimedUsPerS   uint64 `protobuf:"varint,7,opt,name=timed_us_per_s,json=timedUsPerS,proto3" json:"timed_us_per_s,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4132,9 +4125,8 @@ type Config struct {
 	Reason  string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	Groups  []*Group               `protobuf:"bytes,4,rep,name=groups,proto3" json:"groups,omitempty"`
 	// shards has the owning group of each shard, indexed by shard.
-	Shards []uint64 `protobuf:"varint,5,rep,packed,name=shards,proto3" json:"shards,omitempty"`
-	// Releases up to 0.5.0 report no pins.
-	Pins          *Pins `protobuf:"bytes,120,opt,name=pins,proto3" json:"pins,omitempty"`
+	Shards        []uint64 `protobuf:"varint,5,rep,packed,name=shards,proto3" json:"shards,omitempty"`
+	Pins          *Pins    `protobuf:"bytes,120,opt,name=pins,proto3" json:"pins,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4214,7 +4206,7 @@ func (x *Config) GetPins() *Pins {
 type ListEventsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	After uint64                 `protobuf:"varint,1,opt,name=after,proto3" json:"after,omitempty"`
-	// limit selects the newest events. 0 means all that are kept. Releases up to 0.6.0 return at most 1,000.
+	// limit selects the newest events. 0 means all that are kept.
 	Limit         uint32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4325,7 +4317,7 @@ type Event struct {
 	User string `protobuf:"bytes,9,opt,name=user,proto3" json:"user,omitempty"`
 	// host is the address of the user's client, without the port. It is empty if it is unknown.
 	Host string `protobuf:"bytes,10,opt,name=host,proto3" json:"host,omitempty"`
-	// by_person is true for an order and a clear. Releases up to 0.6.0 set only user.
+	// by_person is true for an order and a clear.
 	ByPerson bool `protobuf:"varint,11,opt,name=by_person,json=byPerson,proto3" json:"by_person,omitempty"`
 	// cleared is set for the kind "clear". The field time then lies before the first deletion.
 	Cleared *ClearedRange `protobuf:"bytes,12,opt,name=cleared,proto3" json:"cleared,omitempty"`
@@ -6352,12 +6344,12 @@ type ChangeClusterRequest_FinishMove struct {
 }
 
 type ChangeClusterRequest_RemakeShards struct {
-	// remake_shards is like remake_shard, for many shards. Without dry_run it needs feature level 6.
+	// remake_shards is like remake_shard, for many shards.
 	RemakeShards *RemakeShards `protobuf:"bytes,16,opt,name=remake_shards,json=remakeShards,proto3,oneof"`
 }
 
 type ChangeClusterRequest_MoveShards struct {
-	// The following orders need feature level 6. Each is checked and carried out as a whole, and may be repeated.
+	// Each of the following orders is checked and carried out as a whole, and may be repeated.
 	MoveShards *MoveShards `protobuf:"bytes,120,opt,name=move_shards,json=moveShards,proto3,oneof"`
 }
 
@@ -6375,7 +6367,6 @@ type ChangeClusterRequest_UnpinReplicas struct {
 }
 
 type ChangeClusterRequest_MaintainNode struct {
-	// maintain_node needs feature level 7.
 	MaintainNode *MaintainNode `protobuf:"bytes,124,opt,name=maintain_node,json=maintainNode,proto3,oneof"`
 }
 
@@ -6475,7 +6466,7 @@ type ChangeClusterResponse struct {
 	Recovery *Recovery `protobuf:"bytes,4,opt,name=recovery,proto3" json:"recovery,omitempty"`
 	// groups_fixed is true if the order has changed the setting "groups" from auto to fixed.
 	GroupsFixed bool `protobuf:"varint,5,opt,name=groups_fixed,json=groupsFixed,proto3" json:"groups_fixed,omitempty"`
-	// remake is the result of a dry run of remake_shards. Releases up to 0.5.0 do not set it.
+	// remake is the result of a dry run of remake_shards.
 	Remake *RemakePlan `protobuf:"bytes,6,opt,name=remake,proto3" json:"remake,omitempty"`
 	// move_id is the move of a move_shards with one shard. It is 0 if the shard needs none, or must wait for another.
 	MoveId        uint64 `protobuf:"varint,120,opt,name=move_id,json=moveId,proto3" json:"move_id,omitempty"`
@@ -6976,7 +6967,7 @@ type RemakePlan struct {
 	Pending []uint64 `protobuf:"varint,2,rep,packed,name=pending,proto3" json:"pending,omitempty"`
 	// remade lists those that an earlier order has recreated. They keep their keys.
 	Remade []uint64 `protobuf:"varint,3,rep,packed,name=remade,proto3" json:"remade,omitempty"`
-	// one_by_one is true below feature level 6, where each shard needs a request with remake_shard.
+	// one_by_one is no longer set.
 	OneByOne      bool `protobuf:"varint,4,opt,name=one_by_one,json=oneByOne,proto3" json:"one_by_one,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7300,7 +7291,7 @@ type Foresight struct {
 	CopiedBytes uint64 `protobuf:"varint,6,opt,name=copied_bytes,json=copiedBytes,proto3" json:"copied_bytes,omitempty"`
 	// nodes is sorted by ID. It is empty if the sizes are unknown.
 	Nodes []*NodeChange `protobuf:"bytes,7,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	// cut_short is true if planning has stopped before its end. Releases up to 0.6.0 do not set it.
+	// cut_short is true if planning has stopped before its end.
 	CutShort      *bool `protobuf:"varint,8,opt,name=cut_short,json=cutShort,proto3,oneof" json:"cut_short,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

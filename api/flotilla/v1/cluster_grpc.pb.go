@@ -706,7 +706,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Clears turns the clears that nodes have seen into events. Only nodes may call it. It needs feature level 7.
+// Clears turns the clears that nodes have seen into events. Only nodes may call it.
 type ClearsClient interface {
 	// RecordClears may be repeated.
 	RecordClears(ctx context.Context, in *RecordClearsRequest, opts ...grpc.CallOption) (*RecordClearsResponse, error)
@@ -734,7 +734,7 @@ func (c *clearsClient) RecordClears(ctx context.Context, in *RecordClearsRequest
 // All implementations must embed UnimplementedClearsServer
 // for forward compatibility.
 //
-// Clears turns the clears that nodes have seen into events. Only nodes may call it. It needs feature level 7.
+// Clears turns the clears that nodes have seen into events. Only nodes may call it.
 type ClearsServer interface {
 	// RecordClears may be repeated.
 	RecordClears(context.Context, *RecordClearsRequest) (*RecordClearsResponse, error)

@@ -353,7 +353,7 @@ func (x *CopyCounts) GetForecast() uint64 {
 type QueuedCopy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Stage QueuedCopy_Stage       `protobuf:"varint,1,opt,name=stage,proto3,enum=flotilla.v1.QueuedCopy_Stage" json:"stage,omitempty"`
-	// urgency is "repair", "order", "drain", "relief" or "balancing". It is empty for a forecast, and below feature level 6.
+	// urgency is "repair", "order", "drain", "relief" or "balancing". It is empty for a forecast.
 	Urgency string `protobuf:"bytes,2,opt,name=urgency,proto3" json:"urgency,omitempty"`
 	// shard is absent for a replica.
 	Shard *uint64 `protobuf:"varint,3,opt,name=shard,proto3,oneof" json:"shard,omitempty"`

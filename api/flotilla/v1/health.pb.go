@@ -230,8 +230,7 @@ func (x *Concern) GetGroup() uint64 {
 	return 0
 }
 
-// Wait is something that a node or the cluster waits for. Releases up to 0.6.0 send and read only its text, in a
-// separate field.
+// Wait is something that a node or the cluster waits for.
 type Wait struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  Wait_Kind              `protobuf:"varint,1,opt,name=kind,proto3,enum=flotilla.v1.Wait_Kind" json:"kind,omitempty"`
@@ -323,7 +322,7 @@ type Vitals struct {
 	Recent            *RecentCounts    `protobuf:"bytes,9,opt,name=recent,proto3" json:"recent,omitempty"`
 	Store             *StoreVitals     `protobuf:"bytes,10,opt,name=store,proto3" json:"store,omitempty"`
 	// revoked_certificates counts the certificates that the node refuses because of revocation lists. revoked_digest
-	// identifies them. Both are 0 before release 0.8.0, which ignores such lists.
+	// identifies them.
 	RevokedCertificates uint32 `protobuf:"varint,11,opt,name=revoked_certificates,json=revokedCertificates,proto3" json:"revoked_certificates,omitempty"`
 	RevokedDigest       uint64 `protobuf:"fixed64,12,opt,name=revoked_digest,json=revokedDigest,proto3" json:"revoked_digest,omitempty"`
 	unknownFields       protoimpl.UnknownFields

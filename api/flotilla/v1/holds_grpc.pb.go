@@ -30,7 +30,7 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // Holds pauses, resumes and cancels the copies of shards and replicas. It never holds up a repair. Any node accepts the
-// calls. They need feature level 6, and releases up to 0.5.0 do not have this service.
+// calls.
 type HoldsClient interface {
 	// PauseMoves holds all copies except repairs. If they are already paused, it replaces the end of the pause.
 	PauseMoves(ctx context.Context, in *PauseMovesRequest, opts ...grpc.CallOption) (*HoldsResponse, error)
@@ -95,7 +95,7 @@ func (c *holdsClient) GetHolds(ctx context.Context, in *GetHoldsRequest, opts ..
 // for forward compatibility.
 //
 // Holds pauses, resumes and cancels the copies of shards and replicas. It never holds up a repair. Any node accepts the
-// calls. They need feature level 6, and releases up to 0.5.0 do not have this service.
+// calls.
 type HoldsServer interface {
 	// PauseMoves holds all copies except repairs. If they are already paused, it replaces the end of the pause.
 	PauseMoves(context.Context, *PauseMovesRequest) (*HoldsResponse, error)

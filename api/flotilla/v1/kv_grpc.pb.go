@@ -34,8 +34,8 @@ type KVClient interface {
 	// If a node has no memory for a message, it responds to all earlier ones, and ends the stream with the trailer
 	// "flotilla-unread". In that case, requests without a response have had no effect.
 	Batch(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[BatchRequest, BatchResponse], error)
-	// Do runs one request. From release 0.6.0 on, the request needs no group and no shard: any node then checks it, and
-	// forwards it to the leaders of its keys. Batch and Watch always need a group.
+	// Do runs one request. The request needs no group and no shard: any node checks it, and forwards it to the leaders of
+	// its keys. Batch and Watch always need a group.
 	Do(ctx context.Context, in *Request, opts ...grpc.CallOption) (*Response, error)
 	// Watch streams the changes in some shards of one group, from its leader. Each shard's watch first begins, then
 	// reports the changes in log order without gaps, and ends if the shard has moved or its history is compacted. A
@@ -104,8 +104,8 @@ type KVServer interface {
 	// If a node has no memory for a message, it responds to all earlier ones, and ends the stream with the trailer
 	// "flotilla-unread". In that case, requests without a response have had no effect.
 	Batch(grpc.BidiStreamingServer[BatchRequest, BatchResponse]) error
-	// Do runs one request. From release 0.6.0 on, the request needs no group and no shard: any node then checks it, and
-	// forwards it to the leaders of its keys. Batch and Watch always need a group.
+	// Do runs one request. The request needs no group and no shard: any node checks it, and forwards it to the leaders of
+	// its keys. Batch and Watch always need a group.
 	Do(context.Context, *Request) (*Response, error)
 	// Watch streams the changes in some shards of one group, from its leader. Each shard's watch first begins, then
 	// reports the changes in log order without gaps, and ends if the shard has moved or its history is compacted. A

@@ -27,7 +27,7 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // Leaders announces what the shard map lacks, or has only later: elections, and hand-offs of shards. Announcements are
-// hints, and may be out of date. Nodes of releases before 0.6.0 do not have this service.
+// hints, and may be out of date.
 type LeadersClient interface {
 	// WatchLeaders sends what the node knows now, and then each change. It sends nothing while nothing changes. So a
 	// caller cannot tell a frozen node from a calm cluster, and should watch several nodes.
@@ -66,7 +66,7 @@ type Leaders_WatchLeadersClient = grpc.ServerStreamingClient[LeadersUpdate]
 // for forward compatibility.
 //
 // Leaders announces what the shard map lacks, or has only later: elections, and hand-offs of shards. Announcements are
-// hints, and may be out of date. Nodes of releases before 0.6.0 do not have this service.
+// hints, and may be out of date.
 type LeadersServer interface {
 	// WatchLeaders sends what the node knows now, and then each change. It sends nothing while nothing changes. So a
 	// caller cannot tell a frozen node from a calm cluster, and should watch several nodes.

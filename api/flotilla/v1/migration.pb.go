@@ -36,12 +36,12 @@ const (
 	PullRequest_WANT_TAKE_BACK PullRequest_Want = 4
 	// WANT_DELETE makes the source delete its copy, because the target has verified its own.
 	PullRequest_WANT_DELETE PullRequest_Want = 5
-	// WANT_BACKLOG asks only for backlog_bytes, while the move is held. It needs feature level 6.
+	// WANT_BACKLOG asks only for backlog_bytes, while the move is held.
 	PullRequest_WANT_BACKLOG PullRequest_Want = 6
 	// WANT_BALLOT asks a replica of the source for the digest that its copy had at a log index. The source's leader
-	// sends it to each voter. It needs feature level 6.
+	// sends it to each voter.
 	PullRequest_WANT_BALLOT PullRequest_Want = 7
-	// WANT_ECHO asks the source's leader for an empty response, to measure the round trip. It needs feature level 7.
+	// WANT_ECHO asks the source's leader for an empty response, to measure the round trip.
 	PullRequest_WANT_ECHO PullRequest_Want = 8
 	// WANT_RELEASE passes ServeShard on to the leader of the group that has the shard. It uses only cluster_id, group
 	// and shard.
@@ -323,8 +323,8 @@ type PullRequest struct {
 	Moment int64 `protobuf:"varint,10,opt,name=moment,proto3" json:"moment,omitempty"`
 	// The round rises whenever the target has found a difference. The source then compares its replicas again.
 	Round uint64 `protobuf:"varint,11,opt,name=round,proto3" json:"round,omitempty"`
-	// For WANT_DELETE, served has the digests with which the target began to serve. It is absent below feature level
-	// 5.
+	// For WANT_DELETE, served has the digests with which the target began to serve. It is absent if the target began to
+	// serve below feature level 5.
 	Served *HandedOff `protobuf:"bytes,12,opt,name=served,proto3" json:"served,omitempty"`
 	// forced is true if an operator has allowed WANT_DELETE without a comparison.
 	Forced bool `protobuf:"varint,13,opt,name=forced,proto3" json:"forced,omitempty"`

@@ -86,7 +86,7 @@ type PublishBatch struct {
 	Ask bool `protobuf:"varint,3,opt,name=ask,proto3" json:"ask,omitempty"`
 	// confirmed is the number of the last Interest that the sender has applied.
 	Confirmed uint64 `protobuf:"varint,4,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
-	// sent_at is a reading of the sender's monotonic clock, in nanoseconds. Releases up to 0.5.0 send 0.
+	// sent_at is a reading of the sender's monotonic clock, in nanoseconds.
 	SentAt int64 `protobuf:"fixed64,5,opt,name=sent_at,json=sentAt,proto3" json:"sent_at,omitempty"`
 	// abandoned is the number of messages at the front whose publishers no longer wait for the receiver.
 	Abandoned uint32 `protobuf:"varint,6,opt,name=abandoned,proto3" json:"abandoned,omitempty"`
@@ -270,7 +270,6 @@ type PublishReply struct {
 	// receivers has the number of receivers of each message in the batch.
 	Receivers []uint32 `protobuf:"varint,1,rep,packed,name=receivers,proto3" json:"receivers,omitempty"`
 	// interest is only sent on a stream that has asked for it. It may then also arrive without a preceding batch.
-	// Releases up to 0.3.0 send none.
 	Interest      *Interest `protobuf:"bytes,2,opt,name=interest,proto3" json:"interest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

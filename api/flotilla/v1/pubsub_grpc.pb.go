@@ -211,7 +211,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Cursors lets a Redis client continue a SCAN at another node. Releases up to 0.3.0 do not have this service.
+// Cursors lets a Redis client continue a SCAN at another node.
 type CursorsClient interface {
 	// GetCursor returns a cursor that the node has given to a client.
 	GetCursor(ctx context.Context, in *GetCursorRequest, opts ...grpc.CallOption) (*GetCursorResponse, error)
@@ -239,7 +239,7 @@ func (c *cursorsClient) GetCursor(ctx context.Context, in *GetCursorRequest, opt
 // All implementations must embed UnimplementedCursorsServer
 // for forward compatibility.
 //
-// Cursors lets a Redis client continue a SCAN at another node. Releases up to 0.3.0 do not have this service.
+// Cursors lets a Redis client continue a SCAN at another node.
 type CursorsServer interface {
 	// GetCursor returns a cursor that the node has given to a client.
 	GetCursor(context.Context, *GetCursorRequest) (*GetCursorResponse, error)

@@ -114,8 +114,8 @@ type RaftBatch struct {
 	// envelope is set in the first batch of a stream.
 	Envelope *Envelope      `protobuf:"bytes,1,opt,name=envelope,proto3" json:"envelope,omitempty"`
 	Messages []*RaftMessage `protobuf:"bytes,2,rep,name=messages,proto3" json:"messages,omitempty"`
-	// From feature level 7, a main stream may have a detour: a second stream for its large entries. Their first batches have
-	// the same value of pair, which is unique until the sender restarts. That of the detour also has is_detour.
+	// A main stream may have a detour: a second stream for its large entries. Their first batches have the same value of
+	// pair, which is unique until the sender restarts. That of the detour also has is_detour.
 	Pair     uint64 `protobuf:"varint,3,opt,name=pair,proto3" json:"pair,omitempty"`
 	IsDetour bool   `protobuf:"varint,4,opt,name=is_detour,json=isDetour,proto3" json:"is_detour,omitempty"`
 	// stub numbers the messages that take the detour, from 1. On the main stream, it says that the last message of the batch
@@ -1113,7 +1113,7 @@ type LivenessPing struct {
 	// finder is true if the sender's finder port is open, so that Redis clients may be sent to it.
 	Finder bool `protobuf:"varint,10,opt,name=finder,proto3" json:"finder,omitempty"`
 	// pace says how often the sender wants pings in both directions: 1 means never, 2 slowly and 3 quickly. The higher
-	// value of the two nodes applies. Zero means an earlier release, which needs all pings.
+	// value of the two nodes applies.
 	Pace uint32 `protobuf:"varint,11,opt,name=pace,proto3" json:"pace,omitempty"`
 	// receiving is true if bytes from the receiver have arrived since the sender's last ping.
 	Receiving bool `protobuf:"varint,12,opt,name=receiving,proto3" json:"receiving,omitempty"`
@@ -1124,8 +1124,7 @@ type LivenessPing struct {
 	Silent []uint64 `protobuf:"varint,14,rep,packed,name=silent,proto3" json:"silent,omitempty"`
 	// A node that monitors all nodes sends roster in a stream's first ping, and after each change.
 	Roster *LivenessRoster `protobuf:"bytes,15,opt,name=roster,proto3" json:"roster,omitempty"`
-	// has_clients is true if the sender has recently served a request. Releases up to 0.5.0 send neither this field nor
-	// the next two.
+	// has_clients is true if the sender has recently served a request.
 	HasClients bool `protobuf:"varint,16,opt,name=has_clients,json=hasClients,proto3" json:"has_clients,omitempty"`
 	// background_load is the rate of the background work that the sender causes at the receiver. Its unit is the work of
 	// reading one byte a second.
@@ -1455,7 +1454,7 @@ type SnapshotHeader struct {
 	BytesEstimate uint64        `protobuf:"varint,6,opt,name=bytes_estimate,json=bytesEstimate,proto3" json:"bytes_estimate,omitempty"`
 	// unconfirmed is true if the state may have records that no independent replica has confirmed.
 	Unconfirmed bool `protobuf:"varint,7,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
-	// witnessed is true if the sender has found its whole state equal to another replica's. Release 0.5.0 never sets it.
+	// witnessed is true if the sender has found its whole state equal to another replica's.
 	Witnessed     bool `protobuf:"varint,8,opt,name=witnessed,proto3" json:"witnessed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -26,8 +26,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Relay connects two nodes that cannot reach each other directly through a third one that reaches
-// both. Nodes of releases before 0.3.0 do not have this service.
+// Relay connects two nodes that cannot reach each other directly through a third one that reaches both.
 type RelayClient interface {
 	// Connect opens a connection from this node to the gRPC port of another member of the cluster, and carries its
 	// bytes until one side closes it. The first response has no data, and says that the connection is open. The error
@@ -60,8 +59,7 @@ type Relay_ConnectClient = grpc.BidiStreamingClient[RelayPiece, RelayPiece]
 // All implementations must embed UnimplementedRelayServer
 // for forward compatibility.
 //
-// Relay connects two nodes that cannot reach each other directly through a third one that reaches
-// both. Nodes of releases before 0.3.0 do not have this service.
+// Relay connects two nodes that cannot reach each other directly through a third one that reaches both.
 type RelayServer interface {
 	// Connect opens a connection from this node to the gRPC port of another member of the cluster, and carries its
 	// bytes until one side closes it. The first response has no data, and says that the connection is open. The error

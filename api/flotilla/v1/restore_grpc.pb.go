@@ -32,7 +32,7 @@ const (
 type LiveRestoreClient interface {
 	// FindKeys says which of some keys exist.
 	FindKeys(ctx context.Context, in *FindKeysRequest, opts ...grpc.CallOption) (*FindKeysResponse, error)
-	// InsertKeys writes those of some keys that do not exist. It may be repeated, and needs feature level 7.
+	// InsertKeys writes those of some keys that do not exist. It may be repeated.
 	InsertKeys(ctx context.Context, in *InsertKeysRequest, opts ...grpc.CallOption) (*InsertKeysResponse, error)
 }
 
@@ -73,7 +73,7 @@ func (c *liveRestoreClient) InsertKeys(ctx context.Context, in *InsertKeysReques
 type LiveRestoreServer interface {
 	// FindKeys says which of some keys exist.
 	FindKeys(context.Context, *FindKeysRequest) (*FindKeysResponse, error)
-	// InsertKeys writes those of some keys that do not exist. It may be repeated, and needs feature level 7.
+	// InsertKeys writes those of some keys that do not exist. It may be repeated.
 	InsertKeys(context.Context, *InsertKeysRequest) (*InsertKeysResponse, error)
 	mustEmbedUnimplementedLiveRestoreServer()
 }

@@ -27,12 +27,11 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Settings shows and changes the settings of the cluster. Any node accepts the calls. Releases up to 0.3.0 do not
-// have this service.
+// Settings shows and changes the settings of the cluster. Any node accepts the calls.
 type SettingsClient interface {
 	// GetSettings returns the settings, linearizably.
 	GetSettings(ctx context.Context, in *GetSettingsRequest, opts ...grpc.CallOption) (*ClusterSettings, error)
-	// SetSetting changes one setting, and returns all of them once the change is recorded. It needs feature level 4.
+	// SetSetting changes one setting, and returns all of them once the change is recorded.
 	SetSetting(ctx context.Context, in *SetSettingRequest, opts ...grpc.CallOption) (*ClusterSettings, error)
 }
 
@@ -68,12 +67,11 @@ func (c *settingsClient) SetSetting(ctx context.Context, in *SetSettingRequest, 
 // All implementations must embed UnimplementedSettingsServer
 // for forward compatibility.
 //
-// Settings shows and changes the settings of the cluster. Any node accepts the calls. Releases up to 0.3.0 do not
-// have this service.
+// Settings shows and changes the settings of the cluster. Any node accepts the calls.
 type SettingsServer interface {
 	// GetSettings returns the settings, linearizably.
 	GetSettings(context.Context, *GetSettingsRequest) (*ClusterSettings, error)
-	// SetSetting changes one setting, and returns all of them once the change is recorded. It needs feature level 4.
+	// SetSetting changes one setting, and returns all of them once the change is recorded.
 	SetSetting(context.Context, *SetSettingRequest) (*ClusterSettings, error)
 	mustEmbedUnimplementedSettingsServer()
 }

@@ -27,8 +27,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Tunnels lets a client that reaches only one node use the whole cluster. Nodes of releases before 0.5.0 do not have
-// this service.
+// Tunnels lets a client that reaches only one node use the whole cluster.
 type TunnelsClient interface {
 	// Identify tells the caller which node an address has led it to.
 	Identify(ctx context.Context, in *IdentifyRequest, opts ...grpc.CallOption) (*NodeIdentity, error)
@@ -73,8 +72,7 @@ type Tunnels_OpenClient = grpc.BidiStreamingClient[TunnelPiece, TunnelPiece]
 // All implementations must embed UnimplementedTunnelsServer
 // for forward compatibility.
 //
-// Tunnels lets a client that reaches only one node use the whole cluster. Nodes of releases before 0.5.0 do not have
-// this service.
+// Tunnels lets a client that reaches only one node use the whole cluster.
 type TunnelsServer interface {
 	// Identify tells the caller which node an address has led it to.
 	Identify(context.Context, *IdentifyRequest) (*NodeIdentity, error)

@@ -27,14 +27,13 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Upgrades raises the feature level of the cluster after all nodes run a new release. Nodes of
-// release 0.1.0 do not have this service.
+// Upgrades raises the feature level of the cluster after all nodes run a new release.
 type UpgradesClient interface {
 	// Upgrade reports the feature levels. With finish, it raises the cluster's level to the highest that all nodes
 	// support. Any node accepts the call, and forwards it to the leader of the config group.
 	Upgrade(ctx context.Context, in *UpgradeRequest, opts ...grpc.CallOption) (*UpgradeStatus, error)
-	// PrepareLevel returns the levels that the called node supports. If the request has a level, the node also
-	// prepares its files for it. From then on, older releases can neither open them nor reach this node.
+	// PrepareLevel returns the levels that the called node supports. If the request has a level, the node also prepares
+	// its files for it. From then on, builds without that level can neither open them nor reach this node.
 	PrepareLevel(ctx context.Context, in *PrepareLevelRequest, opts ...grpc.CallOption) (*PrepareLevelResponse, error)
 }
 
@@ -70,14 +69,13 @@ func (c *upgradesClient) PrepareLevel(ctx context.Context, in *PrepareLevelReque
 // All implementations must embed UnimplementedUpgradesServer
 // for forward compatibility.
 //
-// Upgrades raises the feature level of the cluster after all nodes run a new release. Nodes of
-// release 0.1.0 do not have this service.
+// Upgrades raises the feature level of the cluster after all nodes run a new release.
 type UpgradesServer interface {
 	// Upgrade reports the feature levels. With finish, it raises the cluster's level to the highest that all nodes
 	// support. Any node accepts the call, and forwards it to the leader of the config group.
 	Upgrade(context.Context, *UpgradeRequest) (*UpgradeStatus, error)
-	// PrepareLevel returns the levels that the called node supports. If the request has a level, the node also
-	// prepares its files for it. From then on, older releases can neither open them nor reach this node.
+	// PrepareLevel returns the levels that the called node supports. If the request has a level, the node also prepares
+	// its files for it. From then on, builds without that level can neither open them nor reach this node.
 	PrepareLevel(context.Context, *PrepareLevelRequest) (*PrepareLevelResponse, error)
 	mustEmbedUnimplementedUpgradesServer()
 }

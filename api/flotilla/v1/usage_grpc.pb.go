@@ -27,8 +27,8 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Usage says which keys take the space of a cluster. Nodes have it from release 0.7.0 on. The bytes of a key are those of
-// its name and its value, in one replica and before compression.
+// Usage says which keys take the space of a cluster. The bytes of a key are those of its name and its value, in one
+// replica and before compression.
 type UsageClient interface {
 	// GetUsage asks the leaders of all groups, and adds up their samples. It covers only keys that the caller may read.
 	GetUsage(ctx context.Context, in *GetUsageRequest, opts ...grpc.CallOption) (*UsageReport, error)
@@ -68,8 +68,8 @@ func (c *usageClient) SampleUsage(ctx context.Context, in *SampleUsageRequest, o
 // All implementations must embed UnimplementedUsageServer
 // for forward compatibility.
 //
-// Usage says which keys take the space of a cluster. Nodes have it from release 0.7.0 on. The bytes of a key are those of
-// its name and its value, in one replica and before compression.
+// Usage says which keys take the space of a cluster. The bytes of a key are those of its name and its value, in one
+// replica and before compression.
 type UsageServer interface {
 	// GetUsage asks the leaders of all groups, and adds up their samples. It covers only keys that the caller may read.
 	GetUsage(context.Context, *GetUsageRequest) (*UsageReport, error)

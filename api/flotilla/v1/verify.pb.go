@@ -940,7 +940,6 @@ type DamagedReplica struct {
 	// empty if the replica has not halted, or has halted for another reason.
 	HaltedAt string `protobuf:"bytes,7,opt,name=halted_at,json=haltedAt,proto3" json:"halted_at,omitempty"`
 	// If own_records is set, the group's own records are among the unreadable ones, so no recovery can use the replica.
-	// Releases up to 0.6.0 do not set it.
 	OwnRecords    bool `protobuf:"varint,8,opt,name=own_records,json=ownRecords,proto3" json:"own_records,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

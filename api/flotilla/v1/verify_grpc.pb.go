@@ -29,8 +29,8 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Verifier looks for damaged data. It needs feature level 5. Any node accepts any call, and forwards it if
-// necessary. Cancelling a call stops its work.
+// Verifier looks for damaged data. Any node accepts any call, and forwards it if necessary. Cancelling a call stops its
+// work.
 type VerifierClient interface {
 	// CheckFiles reads the files of a node at full speed.
 	CheckFiles(ctx context.Context, in *CheckFilesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[CheckProgress], error)
@@ -112,8 +112,8 @@ func (c *verifierClient) RecordChecks(ctx context.Context, in *RecordChecksReque
 // All implementations must embed UnimplementedVerifierServer
 // for forward compatibility.
 //
-// Verifier looks for damaged data. It needs feature level 5. Any node accepts any call, and forwards it if
-// necessary. Cancelling a call stops its work.
+// Verifier looks for damaged data. Any node accepts any call, and forwards it if necessary. Cancelling a call stops its
+// work.
 type VerifierServer interface {
 	// CheckFiles reads the files of a node at full speed.
 	CheckFiles(*CheckFilesRequest, grpc.ServerStreamingServer[CheckProgress]) error
