@@ -9,6 +9,8 @@
 //	defer c.Close()
 //	_, err = c.Put(ctx, "greeting", []byte("hello"), client.TTL(time.Hour))
 //
+// This package is for users: its API is kept from release to release.
+//
 // A [Client] finds the node that serves a key, and keeps working while nodes fail and shards move.
 // All its methods are safe for concurrent use.
 //

@@ -2,6 +2,8 @@
 // up and at which addresses. It also spreads two kinds of hints that save requests: which node leads a group, and the
 // newest revision of the shard map (the "high water" mark).
 //
+// This package is a part of the node, and its API may change in any release.
+//
 // Gossip is only advisory. A member may be down, a node that is not a member may be up, and a
 // hint may be old. Callers must be correct without gossip, and must not wait for it to
 // converge.

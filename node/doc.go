@@ -2,6 +2,8 @@
 // transport, the host of all groups, gossip, the controller, the server of the replica groups and
 // the client library, and serves gRPC, RESP and HTTP.
 //
+// This package is a part of the node, and its API may change in any release.
+//
 // node.go shows the order in which these parts open and close. The parts make all decisions about
 // the cluster; this package makes none.
 //

@@ -4,6 +4,8 @@
 // I/O, starts no goroutine, takes no lock and never reads a clock. All of that is
 // the job of its driver: package multiraft, package peer or a simulator.
 //
+// This package is for users: its API is kept from release to release.
+//
 // Names and rules are those of the Raft paper (Ongaro and Ousterhout, 2014) and
 // of Ongaro's thesis. Comments cite the section where a rule is coded.
 //

@@ -6,7 +6,7 @@
 // The state and the log's encoding are in package shardctrler/internal/topology, and the decision logic is in
 // shardctrler/internal/planner. Neither does I/O. Tests outside this folder reach them through package ctrltest.
 //
-// This package is a part of the server. It is not for users, and its API may change in any release.
+// This package is a part of the node, and its API may change in any release.
 //
 // The comment of package topology defines the terms, such as order, config and epoch.
 //

@@ -1,5 +1,7 @@
 // Package shardkv serves the keys of the replica groups on a node.
 //
+// This package is a part of the node, and its API may change in any release.
+//
 // [Server] is the entry point for all groups of a node. It checks requests, commits writes,
 // answers reads, streams changes to watches, and drives the moves of shards. It answers
 // every request exactly once and within the request's time limit.

@@ -1,5 +1,7 @@
 // Package partition spreads the keys of your own service over its workers. It uses only the public API of package client.
 //
+// This package is for users: its API is kept from release to release.
+//
 // A set has a name and a fixed number of partitions, and each key hashes to one of them. Workers [Join] the set, and each
 // gets a share. The owner of a partition keeps its state in memory, and handles its requests in [Worker.Do]:
 //

@@ -1,5 +1,8 @@
 // Package logstore is the durable log of all Raft groups of a node.
 //
+// This package is for users: its API is kept from release to release. That covers what a program on package multiraft
+// needs.
+//
 // All groups share one log, written by one goroutine, the writer. In each iteration, called a turn, the writer takes
 // the queued requests, appends them as one checksummed frame, and syncs it. Writes that arrive during a sync share the
 // next frame. So the number of syncs depends on the disk and not on the number of groups.

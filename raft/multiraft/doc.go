@@ -1,5 +1,7 @@
 // Package multiraft runs the replicas of many groups on one node.
 //
+// This package is for users: its API is kept from release to release.
+//
 // A [Host] connects a node's shared components (the log store, the state store and the transport)
 // with its many replicas. Each replica has a core of package raft and a [StateMachine]. The core
 // makes the decisions. The host does the I/O, and guarantees the order in which things become

@@ -4,6 +4,8 @@
 // channel that delivers commands and snapshots. Use it for a single replicated
 // log. For many groups in one process, see package multiraft.
 //
+// This package is for users: its API is kept from release to release.
+//
 // # Contract
 //
 //   - Commands are numbered from 1 without gaps, whatever else is in the Raft

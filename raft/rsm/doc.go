@@ -1,5 +1,7 @@
 // Package rsm runs your own replicated state machines on many Raft groups.
 //
+// This package is for users: its API is kept from release to release.
+//
 // A process opens one [Host], and on it any number of groups. You write one function, which applies a
 // command to the keys and values of a group. The package provides the log, the state on disk,
 // snapshots, connections, retries and membership changes. See docs/raft.md for a tutorial.

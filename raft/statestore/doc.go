@@ -1,5 +1,8 @@
 // Package statestore stores the data of all state machines of a node.
 //
+// This package is for users: its API is kept from release to release. That covers what a program on package multiraft
+// needs.
+//
 // All replicas share one Pebble store. It has no write-ahead log, because the
 // Raft log already is one. Each batch contains the data together with the applied
 // record: index, term and membership. After a crash the store therefore holds

@@ -1,6 +1,9 @@
 // Package transport carries Raft messages, liveness pings and snapshots between the nodes of a cluster. A node uses one
 // gRPC connection to a peer for the messages of all groups, a second one for large entries, and a third for snapshots.
 //
+// This package is for users: its API is kept from release to release. That covers what a program on package multiraft
+// needs.
+//
 // Each process of a node has its own boot number, so peers notice a restart. They also notice a twin: a second process
 // that runs with the same node ID.
 //

@@ -2,6 +2,8 @@
 // of the groups' hybrid logical clocks. The input is a snapshot of each group at any index, and all log entries after
 // that index.
 //
+// This package is a part of the node, and its API may change in any release.
+//
 //  1. Install the state of each group.
 //  2. Apply its log, up to the first entry whose moment is later than the cut. A cause in one group never has a later
 //     moment than its effect in another, so the combined state is consistent: if it includes the decision of a
