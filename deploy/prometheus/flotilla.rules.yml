@@ -1,6 +1,6 @@
 # Alerts for Flotilla. docs/monitoring.md says how to use this file, and what to do at each alert.
 # Each alert has the name of a kind of concern of "flotilla status --check". Some read the measurements behind their
-# concern, so that they also work without a leader of the config group, and with nodes of earlier releases.
+# concern, so that they also work without a leader of the config group.
 groups:
   - name: flotilla
     rules:
