@@ -84,12 +84,12 @@ func TestBrokenExamplesAreFound(t *testing.T) {
 	programs := readPrograms(t, fileSet, fstest.MapFS{
 		"examples/a/main.go": {Data: []byte("package main\nimport \"" + module + "client\"\nfunc main() {\n\tclient.Gone()\n}\n")},
 		"README.md":          {Data: []byte("```go\nclient.Gone()\n```\n")},
-		"docs/a.md":          {Data: []byte("# A\n```go\nunused := 1\nc.Lost()\n```\n")},
+		"docs/client.md":          {Data: []byte("# A\n```go\nunused := 1\nc.Lost()\n```\n")},
 	})
 	root := releases.Root(t)
 	got := fmt.Sprint(checkPrograms(fileSet, programs, newTree(os.DirFS(root), dependencies(t, root))))
-	if !strings.Contains(got, "main.go:4") || !strings.Contains(got, "docs/a.md:4") || strings.Count(got, "undefined") != 2 {
-		t.Errorf("got %s, want one error in the example and one in docs/a.md", got)
+	if !strings.Contains(got, "main.go:4") || !strings.Contains(got, "docs/client.md:4") || strings.Count(got, "undefined") != 2 {
+		t.Errorf("got %s, want one error in the example and one in docs/client.md", got)
 	}
 }
 
