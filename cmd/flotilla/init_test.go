@@ -92,7 +92,6 @@ func TestInitWaitsUntilTheTimeIsUp(t *testing.T) {
 	})
 }
 
-
 // namedServer is a cluster that exists and serves.
 type namedServer struct {
 	initServer

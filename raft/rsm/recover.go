@@ -19,7 +19,7 @@ const (
 	// nodes about their replicas of the group. Together the inspections take long enough for a host that has just started
 	// to connect, and for an election.
 	lossInspections = 4
-	lossPause   = 1500 * time.Millisecond
+	lossPause       = 1500 * time.Millisecond
 	// recoveryEpochs is the amount by which a recovery raises the epoch. It must exceed the number of membership
 	// changes that the survivor has missed.
 	recoveryEpochs = 1 << 14

@@ -84,7 +84,7 @@ func TestBrokenExamplesAreFound(t *testing.T) {
 	programs := readPrograms(t, fileSet, fstest.MapFS{
 		"examples/a/main.go": {Data: []byte("package main\nimport \"" + module + "client\"\nfunc main() {\n\tclient.Gone()\n}\n")},
 		"README.md":          {Data: []byte("```go\nclient.Gone()\n```\n")},
-		"docs/client.md":          {Data: []byte("# A\n```go\nunused := 1\nc.Lost()\n```\n")},
+		"docs/client.md":     {Data: []byte("# A\n```go\nunused := 1\nc.Lost()\n```\n")},
 	})
 	root := releases.Root(t)
 	got := fmt.Sprint(checkPrograms(fileSet, programs, newTree(os.DirFS(root), dependencies(t, root))))
