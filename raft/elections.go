@@ -90,7 +90,7 @@ func (r *Raft) mayCampaign() bool {
 // hasLiveLeader reports whether to ignore candidates because there is a live leader
 // (thesis section 4.2.3).
 func (r *Raft) hasLiveLeader() bool {
-	return r.role == Leader || r.leader != 0 && r.election.sinceLeader < r.options.ElectionTicks
+	return r.role == Leader || (r.leader != 0 && r.election.sinceLeader < r.options.ElectionTicks)
 }
 
 // Campaign starts an election now, as if the election timeout had elapsed. It has no effect on a leader, a learner, a

@@ -115,7 +115,7 @@ func parseExceptions(text string) (exceptions, error) {
 func mayMove(line string) bool {
 	from, to, _ := strings.Cut(line, arrow)
 	dir, _, _ := strings.Cut(from, ".")
-	return isInternal(from) || isInternal(to) && !slices.Contains(userPackages, dir)
+	return isInternal(from) || (isInternal(to) && !slices.Contains(userPackages, dir))
 }
 
 // accepts reports whether a change is accepted, and marks its exception as used.
