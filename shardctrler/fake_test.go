@@ -55,10 +55,8 @@ type fakeCluster struct {
 	// stallMoves makes all moves stop progressing.
 	stallMoves bool
 	// spoil, if set, replaces each proposal to the config group.
-	spoil func(command []byte) []byte
-	// refuseCopies makes the targets of moves refuse their copies.
-	refuseCopies bool
-	closed       bool
+	spoil  func(command []byte) []byte
+	closed bool
 	// heldBackGroup is a group that stays at protocol.Serving.
 	heldBackGroup raft.GroupID
 	goroutines    sync.WaitGroup
@@ -72,8 +70,7 @@ type fakeGroup struct {
 	term       raft.Term
 	electing   bool
 	// shards holds the group's shards. It is nil until the group's Birth.
-	shards     []shardmap.ShardID
-	generation shardmap.Generation
+	shards []shardmap.ShardID
 	// births counts the Birth calls that had an effect.
 	births  int
 	imports map[shardmap.ShardID]*fakeImport
@@ -670,10 +667,10 @@ func (n *fakeNode) changeMembership(id raft.GroupID, epoch uint64, voters, learn
 
 // The following methods implement Shards.
 
-func (n *fakeNode) Birth(id raft.GroupID, shards []shardmap.ShardID, generation shardmap.Generation, done func(error)) {
+func (n *fakeNode) Birth(id raft.GroupID, shards []shardmap.ShardID, _ shardmap.Generation, done func(error)) {
 	n.cluster.mu.Lock()
 	if g := n.cluster.groups[id]; g.shards == nil {
-		g.shards, g.generation = append([]shardmap.ShardID{}, shards...), generation
+		g.shards = append([]shardmap.ShardID{}, shards...)
 		g.births++
 	}
 	n.cluster.mu.Unlock()
@@ -709,8 +706,6 @@ func (n *fakeNode) Import(id raft.GroupID, number uint64, order *flotillav1.Impo
 	case move.endPhase != "":
 	case order.GetCancel() && fakePhases[move.phase] != phaseVerifying && fakePhases[move.phase] != phaseDone:
 		move.endPhase = phaseCancelled
-	case n.cluster.refuseCopies:
-		move.endPhase = phaseFailed
 	case n.cluster.stallMoves:
 	case move.phase < len(fakePhases)-1:
 		move.phase++

@@ -18,13 +18,12 @@ type testReplica struct {
 	index   raft.Index
 	// floor is the Floor of the replica's raft.Membership. It is 0 unless the group was forced back into service after
 	// losing its majority.
-	floor      raft.ReplicaID
-	stateStore *statestore.Store
+	floor raft.ReplicaID
 }
 
 func newTestReplica(t testing.TB, store *statestore.Store, group raft.GroupID, newMachine func(*statestore.Replica) multiraft.StateMachine) *testReplica {
 	t.Helper()
-	h := &testReplica{stateStore: store, replica: store.Replica(raft.ReplicaKey{Group: group, Replica: 1})}
+	h := &testReplica{replica: store.Replica(raft.ReplicaKey{Group: group, Replica: 1})}
 	h.machine = newMachine(h.replica).(*stateMachine)
 	h.restart(t)
 	return h

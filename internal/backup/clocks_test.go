@@ -15,7 +15,7 @@ type timeline struct {
 	writes  []timelineWrite
 }
 
-type timelineWrite struct{ realTime, clockTime, moment int64 }
+type timelineWrite struct{ realTime, moment int64 }
 
 const (
 	second = int64(1000)
@@ -34,7 +34,7 @@ func newTimeline(endTime int64, sameHost bool, aheadMsAt func(real int64) int64)
 	for realTime := int64(noon); realTime < endTime; realTime += second {
 		clockTime := realTime + aheadMsAt(realTime)
 		moment = max(moment, clockTime)
-		p.writes = append(p.writes, timelineWrite{realTime, clockTime, moment})
+		p.writes = append(p.writes, timelineWrite{realTime, moment})
 		if (realTime-noon)%(10*second) != 0 {
 			continue
 		}

@@ -36,7 +36,6 @@ type cluster struct {
 }
 
 type clusterNode struct {
-	c    *cluster
 	id   raft.NodeID
 	fs   vfs.FS
 	dir  string
@@ -99,7 +98,7 @@ func newClusterOn(t testing.TB, n int, tune func(*Options), disk func(i int) (vf
 	c := &cluster{t: t, id: rand.Text(), tune: tune}
 	for i := range n {
 		fs, dir := disk(i)
-		c.nodes = append(c.nodes, &clusterNode{c: c, id: raft.NodeID(i + 1), fs: fs, dir: dir})
+		c.nodes = append(c.nodes, &clusterNode{id: raft.NodeID(i + 1), fs: fs, dir: dir})
 	}
 	for i := range n {
 		c.start(i + 1)

@@ -82,7 +82,6 @@ type node struct {
 type process struct {
 	// boot numbers the processes of a node, starting at 1.
 	boot        uint64
-	startedAt   time.Duration
 	pausedUntil time.Duration
 	store       *logstore.ModelStore
 	stateStore  *statestore.Store
@@ -142,7 +141,7 @@ func (w *world) newNode() *node {
 // start starts the process.
 func (n *node) start() {
 	w := n.w
-	proc := &process{boot: n.boots + 1, startedAt: w.now, liveness: make(map[raft.NodeID]*transport.Liveness), sourceLeaders: make(map[raft.GroupID]raft.NodeID)}
+	proc := &process{boot: n.boots + 1, liveness: make(map[raft.NodeID]*transport.Liveness), sourceLeaders: make(map[raft.GroupID]raft.NodeID)}
 	if err := n.openLevels(proc); err != nil {
 		n.refuseToStart(err)
 		return

@@ -104,7 +104,6 @@ func (w *world) beginFaults() {
 		w.plantWrongRecord()
 	}
 	w.beginComparisons()
-	duration := cmp.Or(w.options.Faulty, w.profile.duration)
 	w.every(func() time.Duration { return w.between(5*time.Millisecond, w.profile.faultEvery) }, w.faultTurn)
 	if moveEvery := w.profile.moveEvery; moveEvery > 0 {
 		w.every(func() time.Duration { return w.upTo(2 * moveEvery) }, func() {
@@ -124,7 +123,7 @@ func (w *world) beginFaults() {
 	if w.clocks.jumpAhead > 0 {
 		w.every(func() time.Duration { return w.between(300*time.Millisecond, 4*time.Second) }, w.jumpClocksAhead)
 	}
-	w.after(duration, w.heal)
+	w.after(w.profile.duration, w.heal)
 }
 
 // heal ends all faults.

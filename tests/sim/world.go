@@ -14,9 +14,6 @@ import (
 // Options says what to simulate. Everything else is drawn from the seed.
 type Options struct {
 	Seed uint64
-	// Faulty is how long faults happen, in simulated time. 0 means that the seed
-	// decides: 3 to 8 s.
-	Faulty time.Duration
 	// Transactions selects small, short runs with a few nodes, moving shards, and
 	// mostly transactions. Such a seed runs much faster than a normal one.
 	Transactions bool

@@ -17,8 +17,8 @@ type worldCopies struct {
 	lastReplicaIDs map[raft.GroupID]raft.ReplicaID
 	// stepsMin is the fewest steps that a copy takes.
 	stepsMin int64
-	// replicasCopied and shardsMoved count the finished copies of data.
-	replicasCopied, shardsMoved int
+	// replicasCopied counts the finished copies of replicas of data groups.
+	replicasCopied int
 }
 
 func newWorldCopies() worldCopies {
@@ -158,7 +158,6 @@ func (w *wideWorld) advanceMove(m topology.Move, isTargetFull bool) (isBusy bool
 		next = topology.MoveCancelled
 	case m.State == topology.MoveOrdered && c.isComplete():
 		next, c.advancedAt = topology.MoveServed, w.now
-		w.copies.shardsMoved++
 	default:
 		if isBusy = c.advance(w.now, !isTargetFull, isHeld); isBusy {
 			w.copiedBytes += int64(len(w.members[m.To])) * w.shardBytes[m.Shard] / c.steps

@@ -60,16 +60,13 @@ func (s *State) Doubt(id raft.GroupID) (Doubt, bool) { return s.doubt(id) }
 func (s *State) Load(key, value []byte) error        { return s.load(key, value) }
 func (s *State) Record(k recordKey) ([]byte, bool)   { return s.record(k) }
 func (u User) Key() recordKey                        { return u.key() }
-func (d *draft) AddConfig(reason string, owners []raft.GroupID, pinned []shardmap.ShardID) {
-	d.addConfig(reason, owners, pinned)
-}
-func (d *draft) BeginOldestMoves()             { d.beginOldestMoves() }
-func (d *draft) Finish() (*State, []recordKey) { return d.finish() }
-func (d *draft) PutGroup(g Group)              { d.putGroup(g) }
-func (d *draft) PutMove(m Move)                { d.putMove(m) }
-func (d *draft) PutNode(n Node)                { d.putNode(n) }
-func (d *draft) StallMove(c StallMove) error   { return d.stallMove(c) }
-func (k recordKey) Encode() []byte             { return k.encode() }
+func (d *draft) BeginOldestMoves()                   { d.beginOldestMoves() }
+func (d *draft) Finish() (*State, []recordKey)       { return d.finish() }
+func (d *draft) PutGroup(g Group)                    { d.putGroup(g) }
+func (d *draft) PutMove(m Move)                      { d.putMove(m) }
+func (d *draft) PutNode(n Node)                      { d.putNode(n) }
+func (d *draft) StallMove(c StallMove) error         { return d.stallMove(c) }
+func (k recordKey) Encode() []byte                   { return k.encode() }
 
 func KeyOfKind(kind recordKind) recordKey { return recordKey{kind: kind} }
 
