@@ -15,7 +15,7 @@ const (
 	// data every 100 ms. Two log writes follow.
 	sweepMax = 200*time.Millisecond + 10*memnet.Latency
 	// sweepAgainMax is the time within which a group retries a sweep that was lost in a fault. The docs give no
-	// figure, so it is twice the constant sweepAgain in shardkv/internal/machine.
+	// figure, so it is twice the constant sweepRetryMs in shardkv/internal/machine.
 	sweepAgainMax = 2 * time.Second
 )
 

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// testMemory is too small for trial reads (see trialBytes), so each large read must first learn the size of
+	// testMemory is too small for speculative reads (see speculativeBytes), so each large read must first learn the size of
 	// its response.
 	testMemory = 100 << 20
 	// fullHeap is a heap size that leaves room for waiters and connections, but not for a reservation of memory.
