@@ -9,8 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/grpc"
-
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
@@ -84,12 +82,7 @@ func (c *rivalry) total(series string) (n int) {
 
 // defaultClient returns a client with the default timeout of ten seconds.
 func (c *rivalry) defaultClient() *client.Client {
-	kv, err := client.New(client.Options{Servers: c.Servers(), Dialer: &client.GRPCDialer{Options: []grpc.DialOption{c.DialOption()}}})
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	c.t.Cleanup(func() { kv.Close() })
-	return kv
+	return clientWith(c.t, c.Cluster, client.Options{})
 }
 
 // TestTransactionsOnTwoHotKeysShareCommits has 60 ms between zones. One by one, only four would commit in a second, and

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
 	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -38,11 +37,7 @@ func newClearing(t *testing.T, c *nodetest.Cluster, redisNode int) *clearing {
 	x := &clearing{Cluster: c, t: t, redis: connTo(c, redisNode)}
 	x.do("ACL", "SETUSER", "batch", "on", ">secret", "~*", "&*", "+@all")
 	x.do("AUTH", "batch", "secret")
-	var err error
-	x.kv, err = client.New(client.Options{Servers: c.Servers(), User: "batch", Password: "secret",
-		Dialer: &client.GRPCDialer{Options: []grpc.DialOption{c.DialOption()}}})
-	mustSucceed(t, err)
-	t.Cleanup(func() { x.kv.Close() })
+	x.kv = clientWith(t, c, client.Options{User: "batch", Password: "secret"})
 	return x
 }
 

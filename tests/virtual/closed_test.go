@@ -74,10 +74,7 @@ func TestAnImportHasTheClusterToItself(t *testing.T) {
 		mustSucceed(t, w.Close())
 		time.Sleep(5 * time.Second)
 
-		importer, err := client.New(client.Options{Servers: c.Servers(), Rand: backup.ImportRand("import"),
-			Dialer: &client.GRPCDialer{Options: []grpc.DialOption{c.DialOption()}}})
-		mustSucceed(t, err)
-		defer importer.Close()
+		importer := clientWith(t, c, client.Options{Rand: backup.ImportRand("import")})
 		args := []any{"SUNIONSTORE", "all"}
 		for i := range 12 {
 			_, err := importer.Do(ctx, "SADD", fmt.Sprint("set", i), i)

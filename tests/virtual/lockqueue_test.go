@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -133,31 +132,15 @@ func TestAClearEndsALock(t *testing.T) {
 	})
 }
 
-// putRecorder keeps a copy of the last Put that a client has sent.
-type putRecorder struct {
-	grpc.ClientStream
-	last *atomic.Pointer[flotillav1.Request]
-}
-
-func (s putRecorder) SendMsg(m any) error {
-	batch, _ := m.(*flotillav1.BatchRequest)
-	for _, q := range batch.GetRequests() {
-		if len(q.Ops) > 0 && q.Ops[0].GetPut() != nil {
-			s.last.Store(proto.CloneOf(q))
-		}
-	}
-	return s.ClientStream.SendMsg(m)
-}
-
 // TestALateRenewalDoesNotDisplaceTheLockHolder delivers a waiter's renewal after that waiter has acquired the lock. It
 // must remain the holder. The lock is in database 1, whose keys are longer at the node than at the client.
 func TestALateRenewalDoesNotDisplaceTheLockHolder(t *testing.T) {
 	onOneNode(t, func(t *testing.T, c *nodetest.Cluster) {
 		var last, renewal atomic.Pointer[flotillav1.Request]
-		recordPuts := grpc.WithStreamInterceptor(func(ctx context.Context, d *grpc.StreamDesc, cc *grpc.ClientConn, method string,
-			open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
-			s, err := open(ctx, d, cc, method, options...)
-			return putRecorder{s, &last}, err
+		recordPuts := onRequest(func(q *flotillav1.Request) {
+			if len(q.Ops) > 0 && q.Ops[0].GetPut() != nil {
+				last.Store(proto.CloneOf(q))
+			}
 		})
 		kv, ctx := c.Client().Database(1), t.Context()
 		first, err := kv.Lock(ctx, "job")

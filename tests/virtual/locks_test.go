@@ -32,36 +32,46 @@ func clientAt(t *testing.T, c *nodetest.Cluster, ip string, o client.Options, di
 	return kv
 }
 
+// onRequest calls observe with each request that a client is about to send.
+func onRequest(observe func(*flotillav1.Request)) grpc.DialOption {
+	return grpc.WithStreamInterceptor(func(ctx context.Context, d *grpc.StreamDesc, cc *grpc.ClientConn, method string,
+		open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
+		s, err := open(ctx, d, cc, method, options...)
+		return observedStream{s, observe}, err
+	})
+}
+
+type observedStream struct {
+	grpc.ClientStream
+	observe func(*flotillav1.Request)
+}
+
+func (s observedStream) SendMsg(m any) error {
+	batch, _ := m.(*flotillav1.BatchRequest)
+	for _, q := range batch.GetRequests() {
+		s.observe(q)
+	}
+	return s.ClientStream.SendMsg(m)
+}
+
+// countRequests counts the requests of a client whose first operation has the type Op.
+func countRequests[Op any](count *atomic.Int64) grpc.DialOption {
+	return onRequest(func(q *flotillav1.Request) {
+		if len(q.Ops) == 0 {
+			return
+		}
+		if _, ok := any(q.Ops[0].Op).(Op); ok {
+			count.Add(1)
+		}
+	})
+}
+
 // cutOff drops all traffic between a host and the nodes.
 func cutOff(c *nodetest.Cluster, ip string) {
 	for _, n := range c.Nodes {
 		c.Net.Cut(ip, n.Host)
 		c.Net.Cut(n.Host, ip)
 	}
-}
-
-// scanCounter counts the scans that a client sends. A waiter scans the queue whenever it wakes.
-type scanCounter struct {
-	grpc.ClientStream
-	scans *atomic.Int64
-}
-
-func countScans(scans *atomic.Int64) grpc.DialOption {
-	return grpc.WithStreamInterceptor(func(ctx context.Context, d *grpc.StreamDesc, cc *grpc.ClientConn, method string,
-		open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
-		s, err := open(ctx, d, cc, method, options...)
-		return scanCounter{s, scans}, err
-	})
-}
-
-func (s scanCounter) SendMsg(m any) error {
-	batch, _ := m.(*flotillav1.BatchRequest)
-	for _, q := range batch.GetRequests() {
-		if len(q.Ops) > 0 && q.Ops[0].GetScan() != nil {
-			s.scans.Add(1)
-		}
-	}
-	return s.ClientStream.SendMsg(m)
 }
 
 // TestWaitersTakeTurns checks that waiters acquire a lock in arrival order, and that only the next one wakes. One
@@ -71,13 +81,14 @@ func TestWaitersTakeTurns(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Bootstrap(1, cluster.Shape{Shards: shards, Groups: 2})
 		const waiters, quitter = 6, 3
+		// A waiter scans the queue whenever it wakes.
 		var scans [waiters]atomic.Int64
 		var locks [waiters]atomic.Pointer[client.Lock]
 		currentLock, err := c.Client().Lock(t.Context(), "job", client.LockTTL(time.Second))
 		mustSucceed(t, err)
 		quitCtx, quit := context.WithCancel(t.Context())
 		for i := range waiters {
-			kv, ctx := clientAt(t, c, fmt.Sprint("10.2.0.", i+1), client.Options{}, countScans(&scans[i])), t.Context()
+			kv, ctx := clientAt(t, c, fmt.Sprint("10.2.0.", i+1), client.Options{}, countRequests[*flotillav1.Op_Scan](&scans[i])), t.Context()
 			if i == quitter {
 				ctx = quitCtx
 			}

@@ -2,7 +2,6 @@ package virtual
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -11,8 +10,6 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
-
-	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
@@ -39,30 +36,15 @@ type ownerClient struct {
 	lastID atomic.Value
 }
 
-type ownerStream struct {
-	grpc.ClientStream
-	client *ownerClient
-}
-
-func (s ownerStream) SendMsg(m any) error {
-	batch, _ := m.(*flotillav1.BatchRequest)
-	for _, q := range batch.GetRequests() {
-		s.client.requests.Add(1)
-		for _, op := range q.Ops {
-			if command, ok := ownership.Decode(op.GetRun().GetArgs()); ok {
-				s.client.lastID.Store(command.ID)
-			}
-		}
-	}
-	return s.ClientStream.SendMsg(m)
-}
-
 func ownerClientAt(t *testing.T, c *nodetest.Cluster, ip string, o client.Options) *ownerClient {
 	kv := new(ownerClient)
-	kv.Client = clientAt(t, c, ip, o, grpc.WithStreamInterceptor(func(ctx context.Context, d *grpc.StreamDesc, cc *grpc.ClientConn,
-		method string, open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
-		s, err := open(ctx, d, cc, method, options...)
-		return ownerStream{s, kv}, err
+	kv.Client = clientAt(t, c, ip, o, onRequest(func(q *flotillav1.Request) {
+		kv.requests.Add(1)
+		for _, op := range q.Ops {
+			if command, ok := ownership.Decode(op.GetRun().GetArgs()); ok {
+				kv.lastID.Store(command.ID)
+			}
+		}
 	}))
 	return kv
 }

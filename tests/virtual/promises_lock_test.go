@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
 )
 
@@ -178,7 +179,7 @@ func (l *ledger) checkLockExpiry(ip string, ttl time.Duration) (run func()) {
 // fault. The last caller must not scan the queue until its turn.
 func (l *ledger) checkWakeUps() (run func()) {
 	var scans atomic.Int64
-	c, lastCaller := l.clientAt("10.3.7.1"), clientAt(l.t, l.Cluster, "10.3.7.2", client.Options{}, countScans(&scans))
+	c, lastCaller := l.clientAt("10.3.7.1"), clientAt(l.t, l.Cluster, "10.3.7.2", client.Options{}, countRequests[*flotillav1.Op_Scan](&scans))
 	callers := []*client.Client{c, c, c, lastCaller}
 	holders := make(chan *client.Lock, len(callers))
 	for _, c := range callers {

@@ -13,8 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/grpc"
-
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
@@ -147,33 +145,6 @@ func TestAScanBackwardsSkipsNoDamagedKey(t *testing.T) {
 		if lastErr == nil {
 			t.Error("the scan ended without an error")
 		}
-	})
-}
-
-// requestCounter counts the requests of a client whose first operation has the type Op.
-type requestCounter[Op any] struct {
-	grpc.ClientStream
-	count *atomic.Int64
-}
-
-func (s requestCounter[Op]) SendMsg(m any) error {
-	batch, _ := m.(*flotillav1.BatchRequest)
-	for _, q := range batch.GetRequests() {
-		if len(q.Ops) == 0 {
-			continue
-		}
-		if _, ok := any(q.Ops[0].Op).(Op); ok {
-			s.count.Add(1)
-		}
-	}
-	return s.ClientStream.SendMsg(m)
-}
-
-func countRequests[Op any](count *atomic.Int64) grpc.DialOption {
-	return grpc.WithStreamInterceptor(func(ctx context.Context, d *grpc.StreamDesc, cc *grpc.ClientConn, method string,
-		open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
-		s, err := open(ctx, d, cc, method, options...)
-		return requestCounter[Op]{s, count}, err
 	})
 }
 

@@ -73,13 +73,7 @@ func (m *batchCluster) redis() *conn {
 }
 
 func (m *batchCluster) goClient(user string, timeout time.Duration) *client.Client {
-	kv, err := client.New(client.Options{Servers: m.Servers(), User: user, Password: "secret", Timeout: timeout,
-		Dialer: &client.GRPCDialer{Options: []grpc.DialOption{m.DialOption()}}})
-	if err != nil {
-		m.t.Fatal(err)
-	}
-	m.t.Cleanup(func() { kv.Close() })
-	return kv
+	return clientWith(m.t, m.Cluster, client.Options{User: user, Password: "secret", Timeout: timeout})
 }
 
 func (m *batchCluster) etcdConn() *grpc.ClientConn {
