@@ -276,25 +276,22 @@ func (w hookedCluster) Invoke(ctx context.Context, method string, request, reply
 	return w.ClientConnInterface.Invoke(ctx, method, request, reply, o...)
 }
 
-func TestARestoreOfSomeKeysNoticesANewWrite(t *testing.T) {
-	withCluster(t, func(t *testing.T, c testCluster) {
-		dir := c.createWithBackup()
-		c.mustRun("del old")
-		shard, _ := c.Locate("old")
-		var hasWritten atomic.Bool
-		write := func(request any) {
-			if q, ok := request.(*flotillav1.ListKeysRequest); ok && uint64(q.Shard) == shard && !hasWritten.Swap(true) {
-				c.run(t.Context(), "put old newer", nil, io.Discard)
-			}
+// interruptRestore begins to restore the backup in dir, and cancels that after the first records.
+func (c testCluster) interruptRestore(dir string) {
+	c.t.Helper()
+	ctx, cancel := context.WithCancel(c.t.Context())
+	defer cancel()
+	interrupt := func(request any) {
+		if q, ok := request.(*flotillav1.LoadRequest); ok && len(q.Records) > 0 {
+			cancel()
 		}
-		if c.withBackup(dir, func(b *backup.RebuiltCluster, target backup.Cluster) error {
-			_, err := b.LoadKeys(t.Context(), backup.LiveRestore{}, hookedCluster{Cluster: target, afterCall: write}, nil)
-			return err
-		}) == nil {
-			t.Error("the restore succeeded, want an error")
-		}
-		c.expect("get old", exitOK, "newer")
-	})
+	}
+	if c.withBackup(dir, func(b *backup.RebuiltCluster, target backup.Cluster) error {
+		_, err := b.Load(ctx, hookedCluster{Cluster: target, afterCall: interrupt}, nil)
+		return err
+	}) == nil {
+		c.t.Fatal("the restore was not interrupted")
+	}
 }
 
 // TestARestoreOfEtcdsIsResumed checks that a restore can resume although its first attempt wrote the etcd with a
@@ -304,19 +301,7 @@ func TestARestoreOfEtcdsIsResumed(t *testing.T) {
 		c.Bootstrap(1, smallShape)
 		dir, other := t.TempDir(), c.startAnother()
 		c.mustRun("etcd create a", "backup create "+dir)
-		ctx, cancel := context.WithCancel(t.Context())
-		defer cancel()
-		interrupt := func(request any) {
-			if q, ok := request.(*flotillav1.LoadRequest); ok && len(q.Records) > 0 {
-				cancel()
-			}
-		}
-		if other.withBackup(dir, func(b *backup.RebuiltCluster, target backup.Cluster) error {
-			_, err := b.Load(ctx, hookedCluster{Cluster: target, afterCall: interrupt}, nil)
-			return err
-		}) == nil {
-			t.Fatal("the restore was not interrupted")
-		}
+		other.interruptRestore(dir)
 		other.mustRun("backup restore "+dir, "etcd list a")
 	})
 }

@@ -1,14 +1,12 @@
 package main
 
 import (
-	"context"
 	"os"
 	"path/filepath"
 	"regexp"
 	"testing"
 	"time"
 
-	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/backup"
 	"github.com/flotilla-kv/flotilla/internal/backup/repository"
 )
@@ -44,19 +42,7 @@ func TestAnInterruptedRestoreKeepsItsTime(t *testing.T) {
 				if hasArchive {
 					c.runArchive(dir)
 				}
-				ctx, cancel := context.WithCancel(t.Context())
-				defer cancel()
-				interrupt := func(request any) {
-					if q, ok := request.(*flotillav1.LoadRequest); ok && len(q.Records) > 0 {
-						cancel()
-					}
-				}
-				if other.withBackup(dir, func(b *backup.RebuiltCluster, target backup.Cluster) error {
-					_, err := b.Load(ctx, hookedCluster{Cluster: target, afterCall: interrupt}, nil)
-					return err
-				}) == nil {
-					t.Fatal("the restore was not interrupted")
-				}
+				other.interruptRestore(dir)
 				time.Sleep(time.Second)
 				elsewhere := t.TempDir()
 				c.mustRun("put new 2", "backup create "+elsewhere)

@@ -63,14 +63,20 @@ func TestARestoreIsEitherCompletedOrAbandoned(t *testing.T) {
 	})
 }
 
-func TestARestoreOfSomeKeysKeepsAWriteAfterItsLastCheck(t *testing.T) {
+func TestARestoreOfSomeKeysNoticesANewWrite(t *testing.T) { writeDuringRestore(t, 1) }
+
+func TestARestoreOfSomeKeysKeepsAWriteAfterItsLastCheck(t *testing.T) { writeDuringRestore(t, 2) }
+
+// writeDuringRestore writes a key after a restore has checked its shard a number of times. The restore must fail, and
+// keep the write.
+func writeDuringRestore(t *testing.T, afterChecks int64) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		dir := c.createWithBackup()
 		c.mustRun("del old")
 		shard, _ := c.Locate("old")
 		var checks atomic.Int64
 		write := func(request any) {
-			if q, ok := request.(*flotillav1.ListKeysRequest); ok && uint64(q.Shard) == shard && checks.Add(1) == 2 {
+			if q, ok := request.(*flotillav1.ListKeysRequest); ok && uint64(q.Shard) == shard && checks.Add(1) == afterChecks {
 				c.run(t.Context(), "put old newer", nil, io.Discard)
 			}
 		}

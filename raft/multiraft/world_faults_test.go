@@ -295,9 +295,9 @@ func TestLostVotesKeepAReplicaDown(t *testing.T) {
 	}
 }
 
-// A node crashes after it has installed a snapshot, but before the log's new start is durable. The replica must lose
-// nothing, and must not become suspect.
-func TestACrashBetweenInstallAndReset(t *testing.T) {
+// worldAwaitingSnapshot returns a world in which group 2 has 31 entries. Node 3 has just started, and has missed 30 of
+// them, which the logs no longer hold.
+func worldAwaitingSnapshot(t *testing.T) *world {
 	w := newWorld(t, 3, func(o *Options) { o.Limits.LogKeepBytes = 1 })
 	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "first")
@@ -307,6 +307,13 @@ func TestACrashBetweenInstallAndReset(t *testing.T) {
 	}
 	w.run(3 * time.Second)
 	w.startNode(3)
+	return w
+}
+
+// A node crashes after it has installed a snapshot, but before the log's new start is durable. The replica must lose
+// nothing, and must not become suspect.
+func TestACrashBetweenInstallAndReset(t *testing.T) {
+	w := worldAwaitingSnapshot(t)
 	n := w.nodes[3]
 	w.until("it knows its leader", func() bool { _, _, ok := n.host.Leader(2); return ok })
 	n.noSync = true
@@ -325,15 +332,7 @@ func TestACrashBetweenInstallAndReset(t *testing.T) {
 // The log is reset only after the snapshot's state is durable. Otherwise a crash in between would leave neither the
 // state nor the entries that lead to it.
 func TestTheLogIsResetBehindTheInstall(t *testing.T) {
-	w := newWorld(t, 3, func(o *Options) { o.Limits.LogKeepBytes = 1 })
-	w.group(2, 1 /* preferred */, 1, 2, 3)
-	w.mustPropose(2, "first")
-	w.crash(3)
-	for i := range 30 {
-		w.mustPropose(2, fmt.Sprint(i))
-	}
-	w.run(3 * time.Second)
-	w.startNode(3)
+	w := worldAwaitingSnapshot(t)
 	n := w.nodes[3]
 	log := n.store.Reader(raft.ReplicaKey{Group: 2, Replica: 3})
 	var first, unflushed raft.Index
@@ -352,15 +351,7 @@ func TestTheLogIsResetBehindTheInstall(t *testing.T) {
 // The core must take no step while a snapshot is being installed, because whatever it reported about its state would be
 // wrong.
 func TestTheCoreStandsStillWhileItsStateIsReplaced(t *testing.T) {
-	w := newWorld(t, 3, func(o *Options) { o.Limits.LogKeepBytes = 1 })
-	w.group(2, 1 /* preferred */, 1, 2, 3)
-	w.mustPropose(2, "first")
-	w.crash(3)
-	for i := range 30 {
-		w.mustPropose(2, fmt.Sprint(i))
-	}
-	w.run(3 * time.Second)
-	w.startNode(3)
+	w := worldAwaitingSnapshot(t)
 	n := w.nodes[3]
 	restored := false
 	n.machines[2].onRestored = func() {

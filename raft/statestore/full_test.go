@@ -95,22 +95,28 @@ func TestAFullDiskIsWaitedFor(t *testing.T) {
 	}
 }
 
+// openOnFillableDisk opens a store that waits for space while isFull is set, and must not stop.
+func openOnFillableDisk(t *testing.T, isFull *atomic.Bool) (*Store, vfs.FS, *disk.Space) {
+	fs := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if isFull.Load() && needsSpace(op) {
+			return syscall.ENOSPC
+		}
+		return nil
+	}))
+	space := disk.NewSpace(fs, "state", quiet())
+	o := testOptions(t, space.FS(fs))
+	o.OnFatal = func(err error) { t.Errorf("the store has stopped: %v", err) }
+	s := openTest(t, o)
+	space.AllowWaiting()
+	return s, fs, space
+}
+
 // TestCloseOnAFullDisk checks that a store closes even if there is no space for its last
 // flush. At the next start it has everything that was flushed before.
 func TestCloseOnAFullDisk(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var isFull atomic.Bool
-		fs := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
-			if isFull.Load() && needsSpace(op) {
-				return syscall.ENOSPC
-			}
-			return nil
-		}))
-		space := disk.NewSpace(fs, "state", quiet())
-		o := testOptions(t, space.FS(fs))
-		o.OnFatal = func(err error) { t.Errorf("the store has stopped: %v", err) }
-		s := openTest(t, o)
-		space.AllowWaiting()
+		s, fs, space := openOnFillableDisk(t, &isFull)
 		r := s.Replica(key(2, 1))
 		put(t, r, 1, "a=1")
 		if err := s.Flush(); err != nil {
@@ -132,17 +138,7 @@ func TestCloseOnAFullDisk(t *testing.T) {
 func TestCloseOnAFullDiskWhileDraining(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var isFull atomic.Bool
-		fs := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
-			if isFull.Load() && needsSpace(op) {
-				return syscall.ENOSPC
-			}
-			return nil
-		}))
-		space := disk.NewSpace(fs, "state", quiet())
-		o := testOptions(t, space.FS(fs))
-		o.OnFatal = func(err error) { t.Errorf("the store has stopped: %v", err) }
-		s := openTest(t, o)
-		space.AllowWaiting()
+		s, fs, space := openOnFillableDisk(t, &isFull)
 		e := s.engine.(*pebbleEngine)
 		put(t, s.Replica(key(2, 1)), 1, "a=1")
 		isFull.Store(true)

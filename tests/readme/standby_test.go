@@ -29,7 +29,8 @@ func followSteps(t *testing.T, commands []command, afterCommand func(command)) {
 	}
 	term := ports.terminal(dir)
 	term.env = append(term.env, "PATH="+dir+":"+os.Getenv("PATH"), "TMPDIR="+dir)
-	paths := strings.NewReplacer("/tmp/flotilla-archive", filepath.Join(dir, "place"), "/tmp/flotilla-node4", filepath.Join(dir, "node4"))
+	paths := strings.NewReplacer("/tmp/flotilla-archive", filepath.Join(dir, "place"), "/tmp/flotilla-node4", filepath.Join(dir, "node4"),
+		"/tmp/flotilla-drill", filepath.Join(dir, "drill"))
 	for _, c := range commands {
 		c = ports.translate(c).withEdit(paths.Replace)
 		if c.isDev() || strings.HasPrefix(c.text, "flotilla start ") || c.isJob() {

@@ -2,7 +2,6 @@ package resp
 
 import (
 	"fmt"
-	"io"
 	"strconv"
 	"strings"
 	"testing"
@@ -12,15 +11,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
-
-// sendAll writes all commands without reading any reply.
-func (c *rawClient) sendAll(commands string) {
-	c.t.Helper()
-	c.nc.SetDeadline(time.Now().Add(testDeadline))
-	if _, err := io.WriteString(c.nc, commands); err != nil {
-		c.t.Fatalf("the server stopped reading: %v", err)
-	}
-}
 
 // TestAllIsSentBeforeReading sends a pipeline whose replies fill every buffer before the first one is read. The
 // commands must run meanwhile, and no reply may be lost.
@@ -32,7 +22,7 @@ func TestAllIsSentBeforeReading(t *testing.T) {
 	echo := strings.Repeat("e", echoBytes)
 	piece := strings.Repeat("INCR n\r\n"+array("ECHO", echo), 1000)
 	for range n / 1000 {
-		c.sendAll(piece)
+		c.send(piece)
 	}
 	observer := dial(t, s.Addr().String())
 	finalCount := fmt.Sprintf("$%d\r\n%d\r\n", len(strconv.Itoa(n)), n)
@@ -57,7 +47,7 @@ func TestRepliesWithoutRoom(t *testing.T) {
 	pipe.mu.Lock()
 	pipe.stallTime = 20 * time.Millisecond
 	pipe.mu.Unlock()
-	c.sendAll(strings.Repeat(array("GET", "k"), n) + array("MULTI") + array("SET", "k", "lost") + array("EXEC"))
+	c.send(strings.Repeat(array("GET", "k"), n) + array("MULTI") + array("SET", "k", "lost") + array("EXEC"))
 	// Wait for all commands, because the server accepts commands again as soon as the client reads.
 	wait.For(t, "all commands are executed or refused", func() bool {
 		m.mu.Lock()
@@ -142,7 +132,7 @@ func TestAClientThatNeitherReadsNorSends(t *testing.T) {
 		s, _ := startModel(t, 8, func(o *Options) { o.WriteTimeout = 50 * time.Millisecond })
 		c := dial(t, s.Addr().String())
 		c.expect("+OK\r\n", "SET", "k", strings.Repeat("v", 1<<20))
-		c.sendAll(strings.Repeat(array("GET", "k"), 40))
+		c.send(strings.Repeat(array("GET", "k"), 40))
 		wait.For(t, "the connection is gone", func() bool { return s.Stats().Clients == 0 })
 	})
 }

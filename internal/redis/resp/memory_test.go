@@ -24,7 +24,7 @@ func testLargeRepliesThatNobodyReads(t *testing.T) {
 	value := strings.Repeat("v", 2<<20)
 	observer.expect("+OK\r\n", "SET", "k", value)
 	c := dial(t, s.Addr().String())
-	c.sendAll(strings.Repeat(array("GET", "k"), n) + array("SET", "done", "1"))
+	c.send(strings.Repeat(array("GET", "k"), n) + array("SET", "done", "1"))
 	wait.For(t, "all commands have run", func() bool { return observer.do("EXISTS", "done") == ":1\r\n" })
 	if heldBytes := s.pool.held.Load(); heldBytes > memoryBytes*3/2 {
 		t.Errorf("the node holds %d MiB", heldBytes>>20)
@@ -67,7 +67,7 @@ func TestLargeRepliesThatAreReadSlowly(t *testing.T) {
 					reads = reads + command
 					writes = writes + array("SET", fmt.Sprint(i), "new")
 				}
-				c.sendAll(reads + writes)
+				c.send(reads + writes)
 				for i := range keys {
 					time.Sleep(time.Second)
 					if held := s.pool.held.Load(); held > 2*shareBytes+2*size {
@@ -128,10 +128,10 @@ func TestLargeCommandsTakeTurns(t *testing.T) {
 		}
 		largeCommand := append([]string{"SADD", "s"}, slices.Repeat([]string{"m"}, (8<<20)/argWeight)...)
 		first, second, third := dial(t, s.Addr().String()), dial(t, s.Addr().String()), dial(t, s.Addr().String())
-		first.sendAll(array(largeCommand...))
+		first.send(array(largeCommand...))
 		submittedCount()
-		second.sendAll(array("MULTI") + array(largeCommand...) + array("EXEC"))
-		third.sendAll(array("SET", "k", "v"))
+		second.send(array("MULTI") + array(largeCommand...) + array("EXEC"))
+		third.send(array("SET", "k", "v"))
 		if n := submittedCount(); n != 2 {
 			t.Errorf("%d requests are under way, want the first large one and the small one", n)
 		}

@@ -159,12 +159,3 @@ func (f *busyFleet) advanceMoves() {
 	}
 	f.report(ended)
 }
-
-func (f *busyFleet) report(commands []topology.Command) {
-	if len(commands) == 0 {
-		return
-	}
-	if err := f.apply(commands...); err != nil {
-		f.t.Fatal(err)
-	}
-}

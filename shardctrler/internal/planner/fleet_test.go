@@ -90,6 +90,16 @@ func (f *fleet) order(c topology.Command) error {
 	return f.apply(c)
 }
 
+// report applies the commands, if there are any, and fails the test if they are refused.
+func (f *fleet) report(commands []topology.Command) {
+	if len(commands) == 0 {
+		return
+	}
+	if err := f.apply(commands...); err != nil {
+		f.t.Fatal(err)
+	}
+}
+
 // start adds the observation of the node that has registered last.
 func (f *fleet) start(m machine) {
 	f.observed.Nodes = append(f.observed.Nodes, topology.ObservedNode{ID: f.state.LastNode, Alive: true, Ready: true, Cores: m.cores,

@@ -41,15 +41,6 @@ func (f *timedFleet) finishOperations() {
 	f.report(commands)
 }
 
-func (f *timedFleet) report(commands []topology.Command) {
-	if len(commands) == 0 {
-		return
-	}
-	if err := f.apply(commands...); err != nil {
-		f.t.Fatal(err)
-	}
-}
-
 // advanceCopies lets each copy run for one tick, and reports whether there is any.
 func (f *timedFleet) advanceCopies() (isCopying bool) {
 	var commands []topology.Command
