@@ -17,6 +17,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
+// This file reads and changes a cluster's users through its config group. A backup reads them, and a restore or a take-over
+// installs them in the successor: the cluster that replaces the one that was backed up.
+
 // accessTimeout is how long a request waits for a successor's config group. It allows for one dead
 // node and an election.
 const accessTimeout = 3 * CallTimeout

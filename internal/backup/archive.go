@@ -22,10 +22,11 @@ const archiveLock = "archive"
 // archivePause is the time until an archive tries again after it has failed.
 const archivePause = 5 * time.Second
 
-// frozenEveryMax limits the time between records of a frozen cluster, because Thaw may wait for the next one.
+// frozenEveryMax limits the time between records while a cluster is frozen (refuses clients). standby.Thaw may wait for one.
 const frozenEveryMax = 10 * time.Second
 
-// Archive continuously copies a cluster's writes into a repository.
+// Archive continuously copies a cluster's Raft logs into a repository, for point-in-time restores and for standbys. At each
+// interval it saves a Record of what it has copied since the last. The location is the repository's directory or bucket.
 type Archive struct {
 	Cluster    Cluster
 	Repository *repository.Repository

@@ -13,6 +13,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
+// This file asks groups whether they are closed, which means that they refuse clients during a restore or an import, as a
+// standby, or while frozen. A closed state (flotillav1.Closure) has the reason, and the name of whatever closed the group.
+
 // FirstClosedState returns the closed state of the first closed group, or nil if all groups are open. It changes nothing.
 func FirstClosedState(ctx context.Context, cluster Cluster) (*flotillav1.Closure, error) {
 	l, m, err := NewCloser(ctx, "", cluster)

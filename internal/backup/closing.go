@@ -10,6 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
+// This file closes a cluster to clients before a restore, and opens it afterwards. Each group is closed under the backup's
+// name, so that a retry recognizes its own work. A step is one CloseRequest to a group, such as CHECK or OPEN_SOON.
+
 // CheckRestorable returns an error if the named backup cannot be restored because the cluster has other keys. If an
 // earlier attempt had written everything and was interrupted while opening the cluster, CheckRestorable finishes
 // opening it and returns true.

@@ -29,7 +29,9 @@ const (
 	groupsPerLogPause = 200
 )
 
-// copier copies one group: a state, and the log after it, until its context ends.
+// copier copies one Raft group into the repository, for a backup or an archive: a state (a snapshot), and then the log after
+// it, until its context ends. When the backup has chosen its cut, the point in time that it represents, the copier seals the
+// log: it closes the stream so far, and starts another.
 type copier struct {
 	replicas
 	clusterID string

@@ -95,7 +95,8 @@ func CheckCanCopy(ctx context.Context, cluster Cluster, m *shardmap.Map) error {
 	return nil
 }
 
-// series copies all groups of a cluster, and produces consecutive records.
+// series runs a copier for each group, and produces consecutive records: one for a backup, and many for an archive. Each
+// record ends at a cut, which is one hybrid logical clock time for all groups. A mark is the log entry that notes the cut.
 type series struct {
 	cluster     Cluster
 	clusterID   string

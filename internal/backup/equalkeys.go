@@ -9,7 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// presentKeys counts the selected keys that the cluster has in a slice.
+// Without --keep-existing, a restore into a serving cluster first checks that its selected keys equal the backup's.
+
+// presentKeys counts the keys selected for a restore that the cluster already has in a slice (the shards restored together).
 type presentKeys struct {
 	all int64
 	// lasting leaves out the keys that may expire during the restore.

@@ -12,8 +12,9 @@ import (
 // ErrThawed means that the cluster may have accepted writes since it was found frozen.
 var ErrThawed = errors.New("the freeze was undone, or the archive has a gap")
 
-// FreezeWatch finds out how long a cluster stays frozen after the cut of a ReplayedCluster. Record.Frozen is not enough
-// for that, because a freeze may be undone and set again between two records. So it reads the logs.
+// FreezeWatch lets an export verify that a cluster has stayed frozen (closed to clients) since the last archive record that
+// a ReplayedCluster has applied. Record.Frozen is not enough for that, because a freeze may be undone and set again between
+// two records. So it reads the archived logs. A cut is the point in time that a record represents.
 type FreezeWatch struct {
 	replayed *ReplayedCluster
 	// lastReadIndex maps each group to the index of the last entry that was read.

@@ -13,6 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
+// This file finds a cluster that an import from Redis has closed (made read-only), and fences off earlier importers.
+
 // FindImport returns the Target of an earlier CloseForImport, without changing anything. All groups with shards must be
 // closed under this name, or at least one if the import is complete. Otherwise FindImport returns nil.
 func FindImport(ctx context.Context, cluster Cluster, name string) (*Target, error) {
@@ -132,8 +134,8 @@ func shardOf(m *shardmap.Map, id raft.GroupID) int {
 // ClearImport takes two.
 const tokensPerRank = 8
 
-// SetRank sets this process's rank. Its next tokens are above those of all lower ranks, and below those of all higher
-// ranks. Every process of an import must call it with a unique rank before writing.
+// SetRank sets this process's rank, its precedence among importers. Its next fencing tokens are above those of all lower
+// ranks, and below those of all higher ranks. Every process of an import must call it with a unique rank before writing.
 func (t *Target) SetRank(rank uint64) { t.tokens.last.Store(rank * tokensPerRank) }
 
 // ErrOutranked means that a process with a higher rank has called Fence, or that the cluster is no longer closed.

@@ -23,11 +23,13 @@ const (
 	insertRecordsMax = 1024
 	// insertTimeout is the first timeout of a request. It allows for the time that a node holds the response back.
 	insertTimeout = 3 * CallTimeout
-	// stagingsMax limits how often a large value is begun. A clear of its key makes it start over.
+	// stagingsMax limits the attempts to send one large value. A bulk deletion that covers its key makes it start over.
 	stagingsMax = 8
 )
 
-// insertion restores the missing keys of one slice. It sends one request at a time, so that the nodes set its pace.
+// insertion restores the missing keys of one slice (the shards restored together) into a cluster that serves clients. It
+// sends one request at a time, so that the nodes set its pace. A large value is stored as a key and several pages. If these
+// exceed one request, they are staged: sent in several parts, of which the last one creates the key.
 type insertion struct {
 	loader   *Loader
 	isDryRun bool

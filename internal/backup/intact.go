@@ -15,8 +15,9 @@ func IsDamage(err error) bool {
 	return errors.Is(err, repository.ErrDamaged) || errors.Is(err, repository.ErrMissing)
 }
 
-// IntactRecords returns the records of a cluster up to the latest cut that can be rebuilt without damaged files. It
-// calls onDamage for each damaged record that it skips. lost is true if the archive may have had later cuts.
+// IntactRecords finds how much of a damaged archive can still be restored. It returns a cluster's records up to the latest
+// cut (point in time) that needs no damaged file, and calls onDamage for each damaged record that it skips. lost is true if
+// the archive may have had later cuts.
 func IntactRecords(ctx context.Context, repo *repository.Repository, cluster string,
 	onDamage func(name string, cause error)) (intact []*Record, lost bool, err error) {
 	records, err := loadAllRecords(ctx, repo, func(name string, cause error) {

@@ -2,11 +2,11 @@ package backup
 
 import "slices"
 
-// OutdatedRecords returns the records that are not needed to restore the given moment or any later one. All records must
-// belong to one cluster.
+// OutdatedRecords returns the records (backups and increments of an archive) that retention may delete, because they are not
+// needed to restore the given moment or any later one. All records must belong to one cluster.
 //
-// Earlier backups may have the only whole copy of a value that lacks a page. So a backup with such a value replaces
-// none of them, and nothing is outdated until a later backup shows that the value is gone.
+// A large value is stored in pages, and is broken if one is lost. Earlier backups may have its only intact copy. So a backup
+// with a broken value replaces none of them, and nothing is outdated until a later backup shows that the value is gone.
 func OutdatedRecords(records []*Record, moment int64) (outdated []*Record) {
 	// base is the latest whole backup at or before the moment.
 	var base *Record

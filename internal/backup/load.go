@@ -92,7 +92,9 @@ func (l *Loader) checkStillClosed(ctx context.Context, m *shardmap.Map) error {
 	return nil
 }
 
-// Loader writes a backup into a cluster. It also sends the steps that close and open the cluster's groups.
+// Loader writes a backup into a cluster, and also sends the requests that close the cluster's groups to clients and reopen
+// them. The two sides may have different numbers of shards, so it works in slices: a slice is one shard of the side that has
+// fewer, with the shards of the other side that hold the same keys.
 type Loader struct {
 	cluster   Cluster
 	clusterID string

@@ -11,6 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
+// A location (a backup directory or bucket) belongs to one cluster at a time, so that two clusters cannot mix their backups.
+
 // ErrOtherCluster means that the location belongs to another cluster.
 var ErrOtherCluster = errors.New("these backups belong to another cluster")
 

@@ -11,7 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Plan lists the states and logs that are needed to restore a moment.
+// Plan lists what a point-in-time restore must read: for each group, a state (a snapshot) and the log after it. These come
+// from records, each of which describes a backup or an increment of an archive, up to a time called its cut.
 type Plan struct {
 	// Cut is the moment to restore.
 	Cut int64

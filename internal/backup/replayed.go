@@ -28,8 +28,9 @@ const catchUpBytes = 32 << 20
 // ReplayedCluster.
 const backupAheadMin = 10_000
 
-// ReplayedCluster is a local reconstruction of a cluster that keeps up with an archive. It is not settled, so it may
-// contain incomplete transactions.
+// ReplayedCluster is a local copy of a cluster's data, from which standbys and exports are fed. It keeps up with an archive
+// by applying the logs of each new record up to that record's cut, its point in time. Until SettleAtCut, it may contain
+// incomplete transactions.
 type ReplayedCluster struct {
 	*rebuild.Cluster
 	// Last is the record whose cut the replayed cluster has reached.

@@ -8,6 +8,9 @@ import (
 	"time"
 )
 
+// This file works out which times can be restored. Each record has a part of every group's log, up to a time called its cut,
+// and may have states (snapshots). A time can be restored if each group's log has no gap since a state or its creation.
+
 // Span is an interval in which every moment can be restored, in Unix milliseconds.
 type Span struct{ From, To int64 }
 

@@ -28,9 +28,9 @@ const ChangesAtOnce = 32
 // memory each request would carry only a few dozen of them.
 const importBytes = 88 << 20
 
-// Target is a cluster that is closed for an import or a follower. Its clock is held: it advances only as far as
-// HoldClock allows, so that keys do not expire early. HoldClock may be called at any time. Calls of Clear and the
-// lifetimes of Writers must not overlap.
+// Target is a cluster that is closed to clients' writes while an import or a standby's follower fills it. Its clock is held:
+// it advances only as far as HoldClock allows, so that no key expires while a write that renews it is on the way. HoldClock
+// may be called at any time. Calls of Clear and the lifetimes of Writers must not overlap.
 type Target struct {
 	*Loader
 	// closedMap is a shard map with all groups that were closed.

@@ -10,8 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// A standby can lose keys that the follower has written: a record becomes unreadable, or a recovery deletes it. The
-// follower's slow comparison may not come by before a take-over. So each group reports both whenever its clock is held.
+// A standby can lose keys that its follower (flotilla follow) has written: a record becomes unreadable, or a group's
+// recovery deletes it. The follower's background comparison is slow, and may not find that before a take-over. So each group
+// reports both in its response to HOLD, the periodic request that lets its clock advance.
 
 // targetDamage collects these reports. It is safe for concurrent use.
 type targetDamage struct {
@@ -21,7 +22,7 @@ type targetDamage struct {
 
 // groupDamage is what a group has reported.
 type groupDamage struct {
-	// floor rises with each recovery.
+	// floor serves only to detect recoveries: it rises with each.
 	floor uint64
 	// isRecovered is true if floor has risen since the last call of takeNews.
 	isRecovered bool

@@ -13,8 +13,9 @@ import (
 // markKey is the key in database 0 that has the mark while an export is not finished.
 const markKey = "flotilla:export"
 
-// mark proves that all keys of a server come from an export. A server counts the commands that it runs, and each batch
-// stores the expected count of writes in the mark. If the counts match, no other client has written.
+// mark is a value that an export stores in the destination Redis, to prove that all keys there are its own and may be
+// replaced. Redis counts the commands that it runs, and each batch of the export stores the expected count of writes in the
+// mark. If the counts match, no other client has written.
 type mark struct {
 	cluster string
 	// runID is the server's run_id. It is included because a restart resets the counts.

@@ -28,7 +28,8 @@ const (
 	announceBytesMin = 2 * stepBytesMax
 )
 
-// applier commits the commands of a stream.
+// applier commits a Redis master's replication stream to the cluster. A step is one command. Each transaction runs a batch
+// of steps, and updates the position: the key that stores the applied offset. So each command takes effect exactly once.
 type applier struct {
 	*stream
 	queue queue

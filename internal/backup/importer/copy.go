@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
-// dump is an RDB file in memory.
+// dump is a memory-mapped RDB file: a full copy of one Redis server's keys, with which an import replaces the cluster's.
 type dump struct {
 	// name identifies the dump in messages.
 	name string
@@ -117,8 +117,8 @@ func sizeOf(dumps []*dump) (bytes int64) {
 	return bytes
 }
 
-// replace replaces the cluster's keys with those of the dumps, which must have been checked. The given positions are
-// those that this process has claimed. replace returns the new positions, which still mark the copy as incomplete.
+// replace replaces the cluster's keys with those of the dumps, which must have been checked. positions are the import's
+// progress keys, as claimed by this process. It returns the new ones, which still mark the copy as incomplete.
 //
 // Another importer may claim the positions at any time. It then fences the cluster, so that the writes of this process
 // are refused, and clears it. So this process's copy is intact only if its last fence succeeds, and the positions are

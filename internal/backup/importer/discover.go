@@ -17,6 +17,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
+// This file finds and queries all Redis servers of an import's source, to learn whether one has writes that the cluster
+// lacks. A position is the stored progress of the import from one master. It also lists the servers seen so far.
+
 const (
 	// rememberedMax limits the addresses in a position. The least recently seen are dropped.
 	rememberedMax = 8

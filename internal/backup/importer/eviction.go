@@ -7,8 +7,9 @@ import (
 	"time"
 )
 
-// evictions is the part of a position that counts the keys which a master has evicted. The master's own counter does
-// not suffice, because it starts again after a restart, a failover or CONFIG RESETSTAT.
+// evictions counts the keys that a Redis master has evicted. The import stops at unexpected evictions, because replicating
+// them would delete the last copy of those keys. The counts are stored in the position, the import's progress key, because
+// the master's own counter starts again after a restart, a failover or CONFIG RESETSTAT.
 type evictions struct {
 	// Server is the run_id of the master when it was last asked. It is empty in positions of release 0.4.0.
 	Server string `json:"server,omitempty"`

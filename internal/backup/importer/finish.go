@@ -26,8 +26,9 @@ const (
 // mayBeClosedText is the state after an interruption of the last steps.
 const mayBeClosedText = "the cluster may not be open: run the command again"
 
-// Finish switches over from a source to the cluster, while FromServer runs in another process. If sourceStopped is
-// true, it changes nothing at the source, and also works if the source does not answer.
+// Finish ends a live import, while FromServer runs in another process. It makes the source Redis refuse writes, waits until
+// the positions (the stored replication offsets) have caught up, seals them as final, and opens the cluster to clients. If
+// sourceStopped is true, it changes nothing at the source, and also works if the source does not answer.
 func (im *Import) Finish(ctx context.Context, source remote.Server, sourceStopped bool) (err error) {
 	if im.target, err = backup.FindImport(ctx, im.options.Nodes, Name); err != nil {
 		return err

@@ -12,6 +12,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
+// If the source Redis loses data during an import, the cluster may have the only copy. This file checks for that before the
+// imported keys are deleted. It compares the servers with the positions, which store the import's progress for each master.
+
 // keepAdvice tells the operator how to keep the cluster's keys if the source may have lost its data. isAhead is true if
 // the source has commands that the cluster will not get.
 func keepAdvice(positions []position, isAhead bool) string {

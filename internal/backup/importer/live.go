@@ -18,11 +18,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// holdEvery is how often the cluster's held clock is advanced.
+// holdEvery is how often an import advances the cluster's clock, which it holds back so that no key expires early.
 const holdEvery = time.Second
 
-// FromServer imports from a running server or Redis Cluster, or resumes an interrupted import. It returns nil when another
-// command has finished the import.
+// FromServer imports from a running Redis or Redis Cluster as a replica would: it loads a full copy from each master, and
+// then applies the replication streams. Keys called positions store the progress, so that it can resume an interrupted
+// import. It returns nil when another command has finished the import.
 func (im *Import) FromServer(ctx context.Context, source remote.Server) error {
 	probe, err := tempFile(im.options.TempDir)
 	if err != nil {

@@ -134,6 +134,7 @@ func (c *coverage) widestGap() (first, last int, expectedKeys float64) {
 		previous = slot
 	}
 	// A few keys in neighboring slots prove nothing, so assume that the occupied range has at least 256 slots.
+	// Random keys fill this share of the slots at -ln(1-share) keys per slot. The estimate is capped for few keys.
 	share := float64(usedSlots) / float64(max(hashslot.Count-width, 256)+1)
 	expectedKeys = min(-math.Log1p(-share)*float64(width), float64(usedSlots*usedSlots)/4)
 	return first % hashslot.Count, (first + width - 1) % hashslot.Count, expectedKeys

@@ -15,8 +15,9 @@ import (
 // writeFreeTime is how long a master must take no writes to count as stopped.
 const writeFreeTime = time.Second
 
-// finishStopped opens the cluster without changing the source. The operator says that the source is lost, or that
-// nothing writes to it. finishStopped checks that with all servers that answer.
+// finishStopped implements flotilla import finish --source-stopped: it opens the cluster without changing the source Redis.
+// The operator says that the source is lost, or that nothing writes to it. finishStopped checks that by comparing all
+// servers that answer with the positions, which store how much of each master's stream the cluster has applied.
 func (im *Import) finishStopped(ctx context.Context, source remote.Server, positions []position) error {
 	masters, err := dialMasters(ctx, source)
 	defer closeMasters(masters)

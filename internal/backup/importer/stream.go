@@ -22,7 +22,8 @@ const (
 	roleSamples = 5
 )
 
-// stream is the replication link to one master, with the data received from it.
+// stream is an import's replication link to one Redis master. It buffers the received commands on disk, in the spool, from
+// which an applier commits them to the cluster. It reconnects after failures and failovers, and measures the lag.
 type stream struct {
 	im *Import
 	// index selects the stream's position key.

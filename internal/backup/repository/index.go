@@ -7,7 +7,8 @@ import (
 	"strings"
 )
 
-// pieceState is what the holder of the lock knows about a piece.
+// pieceState is what the holder of the backup lock knows about a piece: a chunk of backup data, in a file named after its
+// hash. With these states, a backup skips the pieces that are already stored, and Sweep spares those that it uses.
 type pieceState uint8
 
 const (

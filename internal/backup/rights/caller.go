@@ -29,7 +29,8 @@ type Credentials struct {
 	Password access.Password
 }
 
-// Caller is the identity with which a command reaches the target.
+// Caller is the identity with which a restore or a take-over reaches the target, the cluster that gets the old cluster's
+// users. Its methods check that installing those users would not lock the command itself out.
 type Caller struct {
 	name   string
 	hasTLS bool

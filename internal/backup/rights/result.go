@@ -18,7 +18,8 @@ import (
 // namesShownMax limits the names in one warning.
 const namesShownMax = 100
 
-// Result describes the target after a transfer.
+// Result compares the users and rights of a target cluster with those of the source, the cluster that it replaces after a
+// restore or a take-over. It decides whether the target may open to clients (Exposure), and words the operator's warnings.
 type Result struct {
 	// Err says why the target's users could not be read or changed.
 	Err error

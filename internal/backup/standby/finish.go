@@ -18,6 +18,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
+// This file is the follower's part of a take-over: it writes the last changes to the standby, and opens it to clients. A
+// take-over begins with a claim, which makes the standby the owner of the location (the archive's directory or bucket).
+
 // lastTryTimeout is how long a follower tries a location that a take-over could not reach.
 const lastTryTimeout = 5 * time.Second
 

@@ -21,7 +21,9 @@ const raiseVersionsEvery = time.Hour
 // followPause is the time until a follower tries again after it has failed.
 const followPause = time.Second
 
-// Follower keeps a standby equal to the cluster that archives to a location, and opens the standby after TakeOver.
+// Follower keeps a standby cluster equal to its primary, and opens the standby to clients after TakeOver. It reads the
+// primary's archive from a location (a directory or bucket), replays each record into a local copy, the replayed cluster,
+// and sends the changed keys to the standby. A cut is the point in time of a record.
 type Follower struct {
 	Repository *repository.Repository
 	// Reopen, if not nil, opens the location again by its name. Run uses it to find a location that was started anew.

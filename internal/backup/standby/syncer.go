@@ -27,8 +27,9 @@ const (
 // unsentNamesMax is how many names of changed records a follower keeps while it cannot send them.
 const unsentNamesMax = 1 << 20
 
-// syncer keeps a Target equal to a ReplayedCluster. It works on slices: sets of shards on both sides that cover the
-// same keys.
+// syncer keeps a standby (the Target) equal to the replayed cluster, a local copy of the primary that is built from its
+// archive. It sends the changed keys, and compares checksums in the background. It works on slices: sets of shards on both
+// sides that cover the same keys.
 type syncer struct {
 	*backup.Target
 	replayed   *backup.ReplayedCluster

@@ -54,9 +54,10 @@ type TakeOverResult struct {
 	Rights rights.Result
 }
 
-// TakeOver makes the standby replace its primary, and returns when the standby is serving. Without AcceptLoss, it
-// changes nothing until the archive shows that the primary is frozen. If no follower is running, TakeOver does the
-// follower's work itself. It sets f.Repository, and is safe to repeat.
+// TakeOver makes the standby replace its primary, and returns when the standby is serving. It claims the archive's location
+// (its directory or bucket) for the standby, which tells the follower to apply the last records and open the standby.
+// Without AcceptLoss, it changes nothing until the archive shows that the primary is frozen: closed to clients. If no
+// follower is running, TakeOver does the follower's work itself. It sets f.Repository, and is safe to repeat.
 func (f *Follower) TakeOver(ctx context.Context, o TakeOverOptions) (r TakeOverResult, err error) {
 	f.takeOver = o
 	f.users.isTakeOver, f.users.ordered = true, o.Users

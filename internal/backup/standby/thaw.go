@@ -18,8 +18,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A planned take-over and a thaw of the same freeze must not both succeed. The two commands do not communicate, so the
-// location arbitrates:
+// A freeze closes a cluster to clients so that a standby can take over without loss, and a thaw undoes it. A planned
+// take-over and a thaw of the same freeze must not both succeed. The two commands do not communicate, so the ownership file
+// at the archive's location (its directory or bucket) arbitrates:
 //
 //  1. Thaw renames the freeze to protocol.Thawing. Records started after that show no freeze, so a later take-over
 //     cannot claim the location.

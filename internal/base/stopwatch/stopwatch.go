@@ -21,7 +21,8 @@ type Clock struct {
 // NewClock returns a clock for a node with the given number of cores.
 func NewClock(cores int) *Clock { return &Clock{epoch: time.Now(), cores: int64(cores)} }
 
-// Watch times one piece of work at a time. The zero value is stopped.
+// Watch measures the processor time of one piece of work at a time. Long work is locked to its OS thread and uses that
+// thread's CPU clock. Short work uses the elapsed time, which is cheaper to read. The zero value is stopped.
 type Watch struct {
 	// clock is nil while the watch is stopped.
 	clock *Clock

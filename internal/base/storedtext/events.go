@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 )
 
-// This file recognises what the config group stores: the subjects of events, and the reasons of events, configs,
-// operations and moves.
+// The config group stores the subjects and reasons of its events, configs, operations and moves as English text. This file
+// parses that text, so that commands can filter it, hide parts of it, and show node names instead of IDs.
 
 // NodeOfSubject returns the node that an event is about, or 0.
 func NodeOfSubject(subject string) (id uint64) {

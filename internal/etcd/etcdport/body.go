@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/flow/admit/admitrpc"
 )
 
-// admittedBody reads the body of a JSON call. It asks for memory when a message exceeds the connection's allowance.
+// admittedBody reads the HTTP body of a JSON call under the node's memory limit. A message may use the connection's
+// allowance, a small amount that needs no permission. Beyond that, reading waits until the node grants more memory.
 type admittedBody struct {
 	request *http.Request
 	call    *admitrpc.Call

@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearlog"
 )
 
-// rangeDeletions records the ranges that one call deletes. Many programs delete empty ranges all the time, so it waits
-// for the response. The zero value records nothing.
+// rangeDeletions reports the key ranges that one etcd call deletes to the node's log of bulk deletions, with the user and
+// host. Many programs delete empty ranges all the time, so it waits for the response. The zero value records nothing.
 type rangeDeletions struct {
 	recorder *clearlog.Recorder
 	before   int64

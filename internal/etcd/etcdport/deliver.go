@@ -14,8 +14,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 )
 
-// runRound sends each watcher its events from the feed or from the last lookup. It starts a new lookup if watchers are
-// still behind.
+// runRound sends each watcher of an etcd watch stream its new events. They come from the feed, this node's cache of the
+// etcd's latest events, in batches called pieces. For watchers that are further behind, runRound starts a lookup: a
+// background read of the stored history, whose result a later round delivers.
 func (w *watchStream) runRound() error {
 	state := w.feed.currentState()
 	switch {

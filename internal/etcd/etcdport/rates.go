@@ -16,18 +16,19 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
-// A call above the rate of its user or of its etcd waits for as long as its client does. etcd's Go client retries no
-// write, and its locks and elections leave their key behind if a call fails, while their lease is still renewed.
+// This file applies the rate limits of users and of virtual etcds. A call above a limit waits instead of failing, because
+// etcd's Go client retries no write, and its locks and elections leave their key behind if a call fails, while their lease
+// is still renewed.
 //
 //   - A read waits until its deadline. An election resigns only if its context has ended.
 //   - A write is refused shortly before its deadline, so that its outcome is known.
-//   - A clean-up then runs ahead of its turn instead. One that comes as JSON does so at once, because it has no deadline.
+//   - A clean-up (a call that only deletes) is let through then instead. As JSON it has no deadline, and passes at once.
 
 var errEtcdRate = status.Error(codes.Unavailable, "the virtual etcd has too many requests (see flotilla etcd set --max-rate)")
 
-// errTryNextEndpoint has the exact text after which etcd's Go client repeats a write. It is only for writes that have
-// had no effect. That client keeps using an endpoint that refuses it, so a share of its writes would otherwise fail for
-// as long as its user has no room at one node.
+// errTryNextEndpoint has the exact text after which etcd's Go client repeats a write. It is only for writes that have had no
+// effect. That client keeps using an endpoint that refuses it, so a share of its writes would otherwise fail for as long as
+// its user is at the connection limit of one node.
 var errTryNextEndpoint = status.Error(codes.Unavailable, "there is no connection available")
 
 func isFromGoClient(ctx context.Context) bool {

@@ -16,7 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// tenant holds this node's rate for a virtual etcd.
+// tenant holds this node's rate limiter for a virtual etcd, one of the independent etcds that a cluster serves. A call is
+// admitted once it has passed the checks of its user's rights and of the rate limits; see admitAs.
 type tenant struct {
 	rate *userlimit.Rate
 	// readAt is when the etcd's settings were last read, in Unix milliseconds.

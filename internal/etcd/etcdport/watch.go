@@ -21,9 +21,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
-// A single goroutine sends all responses of a stream. It works in rounds: it reads the feed's revision, advances each
-// watcher towards it, and responds to a pending progress request if all watchers have reached it. So a progress
-// notification never overtakes an event, and never delays a watcher.
+// This file implements etcd's Watch call. Its events come from a feed: this node's cache of an etcd's latest events. A
+// single goroutine sends all responses of a stream. It works in rounds: it reads the feed's revision, advances each watcher
+// towards it, and responds to a pending progress request if all watchers have reached it. So a progress notification never
+// overtakes an event, and never delays a watcher.
 
 // allWatchers is the watch ID of a response that does not belong to a particular watcher.
 const allWatchers = -1

@@ -7,7 +7,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// Prefixes of index keys. See the package comment.
+// An etcd is stored in two ordered maps. The history has the changes (puts and deletions) by revision. The index has the
+// current keys, the leases and other entries, whose kinds these prefixes tell apart.
 const (
 	liveKeys    = 'k'
 	deletedKeys = 'g'

@@ -7,8 +7,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
-// sweepAfterMs is how long history is kept after a compaction, so that slightly lagging watchers still get their
-// events. It does not apply to an etcd that is short of space; see sweepAfterWrite.
+// etcd's Compact call only records a revision. Sweeps then delete the history before it, a little at a time.
+
+// sweepAfterMs is how long history is kept after a compaction, so that slightly lagging watchers still get their events. It
+// does not apply to an etcd that is short of space; see sweepAfterWrite.
 const sweepAfterMs = 3000
 
 // These limits keep a sweep short, because writes wait for it. A sweep works in rounds. Neighbouring changes share their

@@ -9,12 +9,13 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 )
 
-// smallBytes is how much a connection may be reserved without waiting behind others.
+// smallBytes is how much a connection may reserve without waiting behind others.
 const smallBytes = RequestCopies * AllowanceMax
 
 var errNoMemory = fmt.Errorf("%w: it has no free memory (see flotilla top, and start --memory)", ErrBusy)
 
-// memory holds a gate's reservations and the waiters for reservations.
+// memory is the state of a Gate's memory admission. A client connection (an Owner) reserves memory before large work, and
+// waits in a fair queue unless the heap and all reservations stay below the ceiling, a fixed share of the node's memory.
 type memory struct {
 	queue    queue
 	reserved int

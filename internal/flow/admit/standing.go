@@ -11,9 +11,9 @@ var errNoStandingRoom = fmt.Errorf("%w: it has no memory for more connections, w
 // exhausted. That state is temporary, but an etcd client never retries a refused watcher.
 const tinyReservation = 4 << 10
 
-// standing counts the memory of long-lived objects: connections, watches and subscriptions.
-// That memory is part of the heap. It is counted separately only to ensure that it leaves
-// room for requests.
+// standing counts the standing memory: that of long-lived objects, such as connections, watches and subscriptions. It is
+// part of the heap, and is limited separately, to a quarter of the node's memory, only to leave room for requests. An Owner
+// is one client connection.
 type standing struct {
 	total  int
 	byUser map[userID]int

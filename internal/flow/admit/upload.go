@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// Shares of the budget for requests that are still arriving.
+// These divisors give the shares of the node's memory for requests that are still arriving: 16 means a sixteenth. A lane is
+// a pool of memory, with its own queue, for requests of similar length; see Upload.
 const (
 	// commonShare is for uploads that do not know yet whether they can finish.
 	commonShare = 16

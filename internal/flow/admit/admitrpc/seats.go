@@ -8,7 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/flow/admit/userlimit"
 )
 
-// seats holds a connection's seat for each user that has called on it. Each call names its own user.
+// seats holds a connection's seats. A seat counts the connection and its calls against one user's limits. Each call names
+// its own user, so a connection has a seat for each user that has called on it.
 type seats struct {
 	// latest is the seat of the latest call. Most connections have no other.
 	latest atomic.Pointer[userlimit.Seat]

@@ -9,10 +9,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/flow/admit/userlimit"
 )
 
-// Turn says how a call waits for a rate. The zero value waits until shortly before the call's deadline, so that the
-// client learns that the call has had no effect.
+// Turn says how a gRPC call waits when it exceeds a rate limit. The zero value waits until shortly before the call's
+// deadline, so that the client learns that the call has had no effect.
 type Turn struct {
-	// Patience and IsCleanUp are those of a userlimit.Request.
+	// Patience and IsCleanUp are passed on in the userlimit.Request.
 	Patience  time.Duration
 	IsCleanUp bool
 	// IsRead lets the call wait until its deadline.
@@ -34,8 +34,8 @@ func BeginCharge(ctx context.Context) bool {
 	return true
 }
 
-// Take charges a call to the rate of a seat, and waits if needed. Meanwhile the call gives up the reservation of its
-// request. The error is a Refusal.
+// Take charges a call to the rate limit of a seat (a connection acting as one user), and waits if needed. Meanwhile the call
+// gives up the memory reserved for its request. The error is a Refusal.
 func (t Turn) Take(ctx context.Context, seat *userlimit.Seat) error {
 	c := callOf(ctx)
 	if c == nil || seat.TryTake(1) {
