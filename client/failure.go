@@ -46,7 +46,8 @@ func mayBeDueToOneKey(err error) bool {
 // refusalError is the error of a call that the client did not accept.
 func refusalError(code flotillav1.Code, err error) error { return &callError{err: err, code: code} }
 
-// errorOf turns a failure of the router into the caller's error.
+// errorOf turns a failure of the router, which sends and retries requests, into the error that the caller gets. f.Reason is
+// why the router gave up, f.Last why its last attempt failed, and f.Possible is true if a write may have taken effect.
 func errorOf(f *routing.Failure) error {
 	err := explain(f)
 	if f.Possible {
@@ -122,7 +123,8 @@ func withPrefix(prefix, text string) string {
 	return prefix + ": " + text
 }
 
-// detailOf describes the last attempt.
+// detailOf describes the last attempt. It puts the cause before the message only after a timeout, and only if the message
+// does not explain itself.
 func detailOf(f *routing.Failure) string {
 	code := flotillav1.Code(f.Last)
 	switch {

@@ -14,7 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// forward implements nodeapi.Forward, which describes it.
+// forward implements nodeapi.Forward. A node uses it as a proxy for gRPC callers that do not route requests themselves: it
+// finds the shards of the request, runs it, and turns any error into a response.
 func (c *Client) forward(ctx context.Context, request *flotillav1.Request) *flotillav1.Response {
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()

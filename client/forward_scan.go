@@ -12,8 +12,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
-// A page of all shards is built in three steps: the names, the sizes of their values, and then the values that fit. If
-// each shard sent its first values at once, a single request could fill the memory.
+// This file serves a scan of all shards for a gRPC caller that does not route requests itself. It builds each page of
+// results in three steps: the keys, the sizes of their values, and then the values that fit. If each shard sent its first
+// values at once, a single request could fill the memory.
 
 // A page of all shards has the same limits as that of one shard.
 const (

@@ -26,7 +26,7 @@ const (
 	bulkBytesPerTick   = 128 << 10
 	// bulkRedialPause is how long the first connection replaces a bulkConn that has failed.
 	bulkRedialPause = 2 * time.Second
-	// bulkProbeID is the ID of the empty requests that a node refuses at once. The router never reaches it.
+	// bulkProbeID is the ID of the empty requests that a node refuses at once. No real request gets so high an ID.
 	bulkProbeID = math.MaxUint64
 )
 
@@ -62,8 +62,9 @@ func (l *link) takeUnexpired(queue *sideQueue) (unexpired []*flotillav1.Request)
 	return unexpired
 }
 
-// bulkConn is a side connection between two nodes, for large requests or for large reads. The router watches only the first
-// connection, so a bulkConn detects its own failure. That failure affects only its own requests.
+// bulkConn is an extra connection between two nodes, which keeps large requests or large reads from delaying the small ones
+// on the link's first connection. Only that first connection is monitored elsewhere, so a bulkConn sends its own probes to
+// detect a dead peer. Its failure affects only its own requests.
 type bulkConn struct {
 	link     *link
 	end      context.CancelCauseFunc

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// listenersWanted is how many nodes a client listens to. A stream has no heartbeats, so it takes seconds to notice a
-	// frozen node. The others announce the same meanwhile. Three outlast as many failures as a group of five does.
+	// listenersWanted is how many nodes a client listens to. It takes seconds to notice a frozen node, and the others
+	// deliver the same news meanwhile. With three, one is left after two failures, which a group of five survives.
 	listenersWanted = 3
 
 	// The pause before a node is tried again grows from listenRetryMin to listenRetryMax. It is at most listenRetryAlone
@@ -30,7 +30,8 @@ const (
 	failureMemory = time.Minute
 )
 
-// listeners receives announcements and shard maps from several nodes.
+// listeners keeps streams open to a few nodes, which push new shard maps and announcements of who leads each group. They
+// keep Client.Locate and Client.Routes up to date without polling.
 type listeners struct {
 	client *Client
 }
@@ -110,8 +111,8 @@ func (l *listeners) listen(ctx context.Context, table *leaders.Table, target Tar
 
 // listenerChoice decides which nodes a client listens to. It does no I/O.
 //
-// It prefers the nodes of the config group. Each node that has listeners listens to all other nodes, so these should be
-// few. They are also in different zones, and get the shard map first.
+// It prefers the nodes of the config group. A node that serves such streams must itself listen to all other nodes, so few
+// nodes should serve them. Those of the config group are also in different zones, and get the shard map first.
 type listenerChoice struct {
 	// wasUp has the nodes that have a stream. It is true if the map has listed the node as up during the stream.
 	wasUp    map[raft.NodeID]bool

@@ -25,9 +25,9 @@ const (
 	probeSpacing  = 20 * time.Millisecond
 )
 
-// routeTracker keeps the router's routes up to date while the application looks at them. Otherwise the router learns only
-// from the shard map and from responses. The tracker passes it the announcements of nodes, and sends probes where these
-// do not suffice. Locate and Routes read only the router, so they agree with the client's requests.
+// routeTracker keeps the client's routes (the group and leader of each shard) up to date while the application uses Locate
+// or Routes. Otherwise the router, which holds them, learns only from the shard map and from responses. The tracker passes
+// it the leaders that nodes announce, and sends probes (requests that only find a leader) where that is not enough.
 type routeTracker struct {
 	client *Client
 	// changed fires when the routes may have changed, and when a probe has ended.
@@ -187,8 +187,8 @@ func (t *routeTracker) probeDelay() time.Duration {
 	return 0
 }
 
-// dueProbes returns the shards whose routes announcements will not put right. mayBecomeDue is false if there will be none
-// until the routes change. A group that has no leader according to its replicas gets no probes, because those of many
+// dueProbes returns the shards to probe, because no announcement will correct their routes. mayBecomeDue is false if none
+// can become due until the routes change. A group whose replicas report no leader gets no probes, because probes from many
 // clients would only burden it.
 func (t *routeTracker) dueProbes(shards []shardmap.ShardID, hasIterators bool) (due []shardmap.ShardID, mayBecomeDue bool) {
 	view := t.view(shards)

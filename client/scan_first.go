@@ -10,11 +10,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file reads the shards that get no merged page.
+// This file reads the first page of a scan from each shard, unless a node has already merged that shard with others of its
+// group (scan_merged.go). A run is a list of shards of one group that share a request.
 //
-// Any shard may have the first key of a scan, so all must be asked. If there are many shards, a scan with a small limit
-// of n keys asks them in three waves. Once it has n keys, no key after the nth can be in the result. So the nth key
-// becomes the end of the range for the next wave, and most shards return nothing. The price is two more round trips.
+// Any shard may have the first key of a scan, so all must be asked. If there are many shards, a scan with a small limit of
+// n keys asks them in three waves: a sixteenth, the rest of a quarter, and all others. Once it has n keys, the nth becomes
+// the end of the range for the next wave, so most shards return nothing. The price is two more round trips.
 
 // waveShardsMin is the number of shards below which waves are not worth their round trips.
 const waveShardsMin = 64

@@ -15,14 +15,15 @@ const (
 	seedWave = 8
 )
 
-// shuffledSeeds returns the addresses in random order, without duplicates.
+// shuffledSeeds returns the seeds in random order, without duplicates. Seeds are the addresses in Options.Servers, at which
+// a client gets its first shard map.
 func shuffledSeeds(addrs []string) []string {
 	addrs = slices.Compact(slices.Sorted(slices.Values(addrs)))
 	rand.Shuffle(len(addrs), func(i, j int) { addrs[i], addrs[j] = addrs[j], addrs[i] })
 	return addrs
 }
 
-// watchedStream is a stream of maps with its connection, or an attempt to open one.
+// watchedStream is a stream of shard maps from one node with its connection, or an attempt to open one.
 type watchedStream struct {
 	mapStream
 	addr   string

@@ -8,7 +8,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// traffic counts what has arrived on a connection for watches.
+// traffic counts what has arrived on a connection for watches, so that a silenceTimer can tell a slow node from a dead one.
 type traffic struct {
 	bytes, messages atomic.Int64
 	inflow          inflow

@@ -27,14 +27,14 @@ func (c *Client) Count(ctx context.Context, options ...ScanOption) (uint64, erro
 	return n, nil
 }
 
-// sweep runs an operation in the shards of a scan, in no particular order.
+// sweep runs a Count or a Clear in all shards that may have keys of a range, in no particular order.
 type sweep struct {
 	client   *Client
 	spec     scanSpec
 	shardMap *shardmap.Map
 	// shards are the shards that may have keys of the scan.
 	shards []uint32
-	// moment is the latest moment of the responses so far.
+	// moment is the highest reading of the hybrid logical clock in the responses so far. Clear records it.
 	moment int64
 }
 
@@ -59,8 +59,8 @@ func (s *sweep) countRequest(start []byte) *flotillav1.Request {
 	return q
 }
 
-// run sends a request to each shard, and passes the results to the function visit. A shard may stop before its last
-// key. run then continues from there. A count may get one result for all shards of a group, unless it is by shard.
+// run sends a request to each shard, and passes the results to the function visit. If a shard stops before its last key,
+// run continues from there. For a count, shards of one group may share a request and a result.
 func (s *sweep) run(
 	ctx context.Context, newRequest func(start []byte) *flotillav1.Request, visit func(shard uint32, r *flotillav1.Result),
 ) error {

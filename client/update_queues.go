@@ -14,8 +14,8 @@ type turnKey struct {
 	element string
 }
 
-// turnQueues decides which Updates of a client may run. It has a queue for each key that has a holder or a waiter. The
-// zero value is ready for use.
+// turnQueues is a table of in-process locks, with which the Update calls of one client take turns on contended keys instead
+// of aborting each other. It has a queue for each key that has a holder or a waiter. The zero value is ready for use.
 //
 // A waiter gets all its keys at once, so a holder never waits here. Waiters start in the order of their arrival, but
 // one that cannot start yet may be overtaken. That ends when it is the first in all its queues: then it has reserved

@@ -7,8 +7,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// The watch of a Mirror differs from others in three ways. Its items contain only complete transactions, additional
-// items (confirmations) say how up to date the shards are, and the shards that begin without keys share an item.
+// This file adapts a watch for a Mirror, an in-memory copy of the keys with a prefix. Such a watch queues its events (in
+// items) only for complete transactions, adds confirmations that say how up to date the shards are, and reports all shards
+// that begin without keys in one item.
 
 // confirmPeriod is the shortest time between two confirmations of a stream.
 const confirmPeriod = 100 * time.Millisecond

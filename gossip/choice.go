@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/clustername"
 )
 
-// Choice says where the settings of a node without a cluster lead; see Options.Strict.
+// Choice says which cluster a new node will join. The node asks its seeds (the --join addresses) which clusters they know,
+// and joins none if they lead to several. That keeps it out of a foreign cluster that reuses an address.
 type Choice struct {
 	// Leads has a member of each cluster that the settings lead to, sorted by cluster id.
 	Leads []Lead

@@ -14,8 +14,8 @@ import (
 // look returns the members that the node at a gossip address considers alive, including itself. Neither side learns of
 // the other as a member, so it is safe at the address of a foreign cluster.
 //
-// It is an ordinary join, which every release answers. But it is made by a separate memberlist that has no members, not
-// even itself. So that list has nothing to tell, and what it hears can only come from this address.
+// To the other node it is an ordinary join. But it comes from a temporary memberlist without members, not even itself. So
+// it reveals no member, and all that it learns comes from this address.
 func (g *Gossip) look(ctx context.Context, gossipAddr string) ([]Member, error) {
 	v := &visitor{ctx: ctx, network: g.options.Network}
 	c := memberlist.DefaultLANConfig()

@@ -13,11 +13,13 @@ import (
 const (
 	// foreignClustersMax limits the foreign clusters that a table remembers.
 	foreignClustersMax = 8
-	// strangerTTL is how long it remembers one. A cluster tries its seed addresses every joinPauseMax.
+	// strangerTTL is how long a foreign cluster is remembered. A cluster tries its seed addresses every joinPauseMax.
 	strangerTTL = 6 * joinPauseMax
 )
 
-// memberTable holds the other members, and decides whom this node accepts. It does no I/O, and is not safe for concurrent use.
+// memberTable holds the other gossip members, and decides whom this node accepts, so that clusters never mix. A new node
+// first chooses its cluster by a scan, which asks all seed addresses whom they know. The table does no I/O, and is not safe
+// for concurrent use.
 //
 // memberlist cannot drop a member that still responds. So the table also holds members that it does not accept, or no
 // longer, and hides them.

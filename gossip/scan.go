@@ -9,8 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
-// A scan ends when all seeds have answered or failed. Once there is a cluster to join, the remaining seeds get only
-// one of these times, so that they delay the node little.
+// Before a new node joins a cluster, it scans its seeds (the --join addresses): it asks each for its members, without
+// joining. A scan ends when all seeds have answered or failed. Once one has led to a cluster, the others get only one of
+// these grace periods, so that a dead seed delays the node little.
 const (
 	scanGrace = tcpTimeout
 	// scanGraceIfSilent applies to an address that did not answer in the previous scan.

@@ -17,7 +17,8 @@ import (
 // deniedTTLsMax is for how many TTLs a running worker waits for a right that it has lost.
 const deniedTTLsMax = 30
 
-// core is the part of a Worker that does not depend on the type of its state. It gets one lease after another.
+// core runs a Worker from Join to its end, and does not depend on the type of its state. A worker proves that it is alive
+// with a lease, a client.Lock with its name. If it loses the lease, core drops all partitions, gets a new one and rejoins.
 type core struct {
 	client    *client.Client
 	options   Options
@@ -68,7 +69,7 @@ func start(ctx context.Context, c *client.Client, options Options, open func(*Pa
 	return w, nil
 }
 
-// takeName gets the first lease. It fails if the same lease has the name for longer than a dead worker's could.
+// takeName gets the first lease. It fails with ErrNameTaken if one holder keeps the name for two TTLs, and so is alive.
 func (w *core) takeName(ctx context.Context) error {
 	for previous := uint64(0); ; {
 		holder, err := w.client.Holder(ctx, w.directory.set.LeaseName(w.options.Name))
@@ -180,8 +181,8 @@ func (w *core) newMembership() *membership {
 	}
 }
 
-// endsWorker notes the outcome of an attempt, and reports whether the worker should give up. A running worker outlasts an
-// operator's mistake, but Join reports it at once.
+// endsWorker notes the outcome of an attempt, and reports whether the worker should give up. A missing right fails Join at
+// once, but a running worker waits for deniedTTLsMax TTLs, so that an operator can correct the mistake.
 func (w *core) endsWorker(err error) bool {
 	switch {
 	case err == nil:

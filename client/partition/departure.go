@@ -14,16 +14,17 @@ import (
 // ErrNoRoom means that Worker.Drain cannot finish, because no other worker can take more partitions.
 var ErrNoRoom = errors.New("no other worker stays in the set and has room")
 
-// departure is how far a worker is on its way out.
+// departure is the state of a worker's shutdown. Worker.Drain hands its partitions to other workers gradually, and
+// Worker.Leave hands them over at once and ends the worker. Both fail if the state of a partition could not be saved.
 type departure struct {
-	// draining is cancelled by Drain, and leaving by Leave. wishes gets a value after each.
+	// draining is cancelled by Drain, and leaving by Leave. wishes then wakes the worker's loop.
 	draining, leaving      context.Context
 	beginDrain, beginLeave context.CancelFunc
 	wishes                 chan struct{}
 	// abort ends the worker without waiting for the cluster.
 	abort context.CancelFunc
-	// unsavedBefore is Stats.Unsaved at the first call of Drain or Leave, or nil before it. If the lease had ended by then,
-	// it is unsavedBeforeLease, the figure from when that lease began.
+	// unsavedBefore is Stats.Unsaved at the first call of Drain or Leave, or nil. Only later losses fail those calls. If
+	// the lease had ended by then, it is unsavedBeforeLease, the count from when that lease began.
 	unsavedBefore      atomic.Pointer[uint64]
 	unsavedBeforeLease atomic.Uint64
 	first              sync.Once

@@ -40,7 +40,7 @@ type Directory struct {
 	latest  *view
 }
 
-// view is the table at one point in time. It is immutable.
+// view is the set's table, which lists the workers and their partitions, at one point in time. It is immutable.
 type view struct {
 	store.TableKeys
 	// owners is the result of Table.Owners.

@@ -8,7 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 )
 
-// feed is a mirror that starts again if it ends, for example because a user has lost a right for a while.
+// feed keeps an in-memory copy of a set's keys, such as its table of workers. It wraps a client.Mirror, and starts a new
+// one if that ends, for example because the user has lost a right for a while.
 type feed struct {
 	stop context.CancelFunc
 	// stopped is closed when the feed's goroutine has returned.

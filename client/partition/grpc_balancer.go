@@ -36,11 +36,13 @@ func (balancerBuilder) Build(cc balancer.ClientConn, options balancer.BuildOptio
 	return &keyBalancer{Balancer: endpointsharding.NewBalancer(conn, options, newLink, endpointsharding.Options{}), conn: conn}
 }
 
-// keyBalancer wraps a balancer that keeps a link to each worker. gRPC calls its methods one at a time.
+// keyBalancer is the gRPC balancer of Directory.Dial, which sends each call to the worker that owns its key. It wraps a
+// balancer that keeps a link (a connection) to each worker. gRPC calls its methods one at a time.
 type keyBalancer struct {
 	balancer.Balancer
 	conn *pickerConn
-	// leases has the leases of the latest table. It is nil before the first.
+	// leases has the lease (the lock that proves a worker alive) of each worker, by token. It is nil before the first
+	// table.
 	leases map[uint64]*workerLease
 }
 

@@ -49,7 +49,9 @@ func (e *codedError) Unwrap() error { return e.err }
 // GRPCStatus is what package status looks for.
 func (e *codedError) GRPCStatus() *status.Status { return status.New(e.code, e.err.Error()) }
 
-// interceptor is the last interceptor of a connection, so the program's own see each call once.
+// interceptor retries the calls of a Directory.Dial connection that had no effect: a worker refused a unary call because it
+// does not own the key, or was lost before the call was sent. It runs last, so the program's interceptors see each call
+// once.
 type interceptor struct {
 	// defaults is the result of readDefaults.
 	defaults *grpc.ClientConn
@@ -110,7 +112,7 @@ func (i interceptor) newStream(ctx context.Context, desc *grpc.StreamDesc, cc *g
 // attemptKey is the key of an *attempt in a context.
 type attemptKey struct{}
 
-// attempt is one try to send a call. An interceptor begins it, and the picker ties it to a lease.
+// attempt is one try to send a call. The picker ties it to the lease of the chosen worker, whose loss cancels it.
 type attempt struct {
 	cancel context.CancelFunc
 	// maybeSent is false only if no worker can have run the call.

@@ -37,7 +37,8 @@ func linkTargetOf(e resolver.Endpoint) *linkTarget {
 	return e.Attributes.Value(linkTargetKey{}).(*linkTarget)
 }
 
-// link is a balancer that keeps the connection to one worker's address, and warns while it has none.
+// link is the child balancer that a Directory.Dial connection has for each worker's address. It wraps gRPC's pick_first,
+// and warns while the worker is unreachable.
 type link struct {
 	balancer.Balancer
 	alarm *reachAlarm

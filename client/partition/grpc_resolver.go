@@ -14,7 +14,8 @@ import (
 // resolutionKey is the key of a *resolution in the attributes of a resolver's state.
 type resolutionKey struct{}
 
-// resolution is what the resolver tells the balancer. It is immutable.
+// resolution is what the gRPC resolver of Directory.Dial tells the balancer after each change of the set: which workers
+// exist, and which partitions they own (the view). It is immutable.
 type resolution struct {
 	set  string
 	view *view

@@ -10,8 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 )
 
-// This file ends a holding in order. New calls are refused, the context ends, the work ends, and the state is saved. Only then
-// does the holding disappear, which lets the worker confirm the hand-over. After a TTL, it confirms anyway.
+// This file hands a partition over to another worker. New calls are refused, the partition's context ends, running work
+// finishes, and the OnClose functions save the state. Only then is the holding (this worker's record of the partition)
+// removed, which lets the worker confirm the hand-over. After the TTL of its lease, it confirms anyway.
 
 var errSpoiled = errors.New("Reopen was called or a write had an unknown outcome, so the state may be wrong")
 

@@ -33,7 +33,8 @@ const (
 
 var errWorkRuns = errors.New("the work on the partition has not ended within the TTL")
 
-// holding is a partition that the worker keeps open, or on which work is still running.
+// holding is a worker's record of one partition. Its goroutine claims the partition, loads it with the application's
+// function open, retries after errors, and saves the state when the partition is handed over.
 type holding struct {
 	holdings *holdings
 	id       int

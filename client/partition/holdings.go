@@ -22,8 +22,9 @@ const (
 	errorBytesMax = 256
 )
 
-// holdings is the partitions of a worker. It outlasts the worker's leases, so that the work on a partition has always ended
-// before the same worker opens it again.
+// holdings tracks the partitions of a worker, with one holding for each. It opens and closes them as the set's table says,
+// admits the calls of Worker.Do, and fills in the worker's status report. It outlasts the worker's leases, so that the work
+// on a partition has always ended before the same worker opens it again.
 type holdings struct {
 	client    *client.Client
 	options   Options
@@ -93,7 +94,8 @@ func (hs *holdings) notify() {
 	wakeup.Send(hs.news)
 }
 
-// describe sets what a report says about partitions. The caller must close the channel when it has tried to write it.
+// describe lists each partition in the report as working, failed, loading or open, and confirms the orders to close one
+// that are carried out. The caller must close the channel when it has tried to write the report.
 func (hs *holdings) describe(r *plan.Report, orders []plan.Order) (reported chan<- struct{}) {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
@@ -194,6 +196,8 @@ type admission struct {
 // this very call.
 var errStillClosing = errors.New("the partition is being handed over")
 
+// enter decides whether a call of Worker.Do may use a partition now. With neither a partition nor an error in the result,
+// the call waits: the partition is absent, queued, loading, being saved or about to be reopened.
 func (hs *holdings) enter(ctx context.Context, id int) admission {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()

@@ -6,8 +6,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/partitions/plan"
 )
 
-// loader times the loads of a worker, and paces them while the worker starts up. The first worker of a set owns all
-// partitions, but most of them pass to later workers before it has loaded them. holdings.mu guards it.
+// loader times a worker's loads (calls of the application's function open). During start-up it also limits how many run at
+// once, to a window that adapts to their speed. That saves work: the first worker of a set owns all partitions, but most
+// pass to later workers before it has loaded them. holdings.mu guards it.
 type loader struct {
 	pace plan.Pace
 	// longest is the time of the longest successful load.

@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/partitions/plan"
 )
 
-// membership is a worker's time in its set under one lease. One goroutine calls its methods.
+// membership is a worker's main loop for the time of one lease, the lock that proves it alive. It opens and closes
+// partitions as the set's table assigns them, reports their state, and updates the table. One goroutine calls its methods.
 type membership struct {
 	*core
 	lease     *client.Lock
@@ -65,7 +66,7 @@ func (m *membership) complain(message string, err error) {
 	m.complaint = message
 }
 
-// turn does what a view asks for, and writes what the worker has to say. isIdle is true if the table needed no change.
+// turn is one pass of the loop, for the table in v. isIdle is true if the table needed no change.
 func (m *membership) turn(ctx context.Context, v *view) (isIdle bool, err error) {
 	if err := m.options.checkPartitions(v); err != nil {
 		return false, err

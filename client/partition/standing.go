@@ -27,7 +27,8 @@ type Stats struct {
 	LeasesLost uint64
 }
 
-// standing follows what the table says about a worker, through all its leases, and logs the changes.
+// standing tracks how many partitions the set's table assigns to this worker, and whether it lists the worker as ready. It
+// logs the changes, and supplies Worker.Stats and Worker.Ready. A view is one version of that table.
 type standing struct {
 	name   string
 	logger *slog.Logger

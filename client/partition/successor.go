@@ -14,7 +14,8 @@ import (
 // quietMax is longer than the cluster ever takes to confirm an idle mirror.
 const quietMax = 4 * time.Second
 
-// successorWatch watches the lease of the next worker in the table. One goroutine calls its methods.
+// successorWatch detects dead workers. The workers in a set's table form a ring, and each watches the lease (a lock with a
+// TTL) of the next, its successor. When that ends, it removes the successor. One goroutine calls the methods.
 //
 // An outage of the cluster ends the leases of all workers. So after a worker has lost contact itself, it waits for a TTL
 // before it calls its successor dead. The successor has a new lease by then, and no partition has to move.

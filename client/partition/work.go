@@ -28,7 +28,8 @@ func (p *Partition) callUser(logger *slog.Logger, f func() error) <-chan error {
 	return result
 }
 
-// workCount is like sync.WaitGroup, but add may be called at any time.
+// workCount counts the application's code that is running on a partition, so that a hand-over can wait for it. It is like
+// sync.WaitGroup, but add may be called at any time.
 type workCount struct {
 	// mu guards the fields below.
 	mu    sync.Mutex

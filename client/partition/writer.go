@@ -13,7 +13,9 @@ import (
 
 var errConflict = errors.New("the set has changed, or the lease has ended")
 
-// writer writes a worker's reports and steps under one lease. One goroutine calls its methods.
+// writer stores a worker's report (which partitions it has opened, or failed to) and the results of its planning steps. A
+// step computes the set's next table of owners from all reports. The oldest worker, the planner, runs one after each
+// change; others only to join, leave or remove a dead worker, or if the planner is late. One goroutine calls the methods.
 type writer struct {
 	client  *client.Client
 	options Options
@@ -23,7 +25,7 @@ type writer struct {
 	// stored is the report that the cluster has, or nil if that is unknown. storedVersion is the version of its key.
 	stored        []byte
 	storedVersion uint64
-	// reportAt is when the worker writes its report even if that has not changed. It is zero while the table is planned.
+	// reportAt is when the worker rewrites its report even if it is unchanged. It is zero while no report is missing.
 	reportAt time.Time
 
 	// state mirrors the reports and the history while the worker is the planner. stateChanged is closed when they differ

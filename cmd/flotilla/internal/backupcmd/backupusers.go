@@ -18,7 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/userfile"
 )
 
-// usersFlags holds the flags that say whether a successor gets the users of the old cluster.
+// usersFlags holds the flags that say whether a restored cluster or a standby gets the user accounts of the old cluster.
 type usersFlags struct{ installs, skips bool }
 
 func (f *usersFlags) addFlags(c *cobra.Command) {
@@ -39,7 +39,7 @@ func (f *usersFlags) choice() (repository.UsersChoice, error) {
 	return "", nil
 }
 
-// restoredUsers handles the users in a whole restore.
+// restoredUsers copies the user accounts and their rights from a backup into the restored cluster, before that opens.
 type restoredUsers struct {
 	choice      repository.UsersChoice
 	records     backup.UsersRecords

@@ -20,7 +20,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/storage/unnamed"
 )
 
-// RestorePoint holds the flags that select a backup, or a time in an archive.
+// RestorePoint holds the flags that select what to restore or verify: a whole backup, or a time in an archive, the
+// continuous log of later writes. A record describes one backup or one increment of an archive. Its Cut is the moment at
+// which it ends, a reading of the cluster's hybrid logical clock.
 type RestorePoint struct {
 	name       string
 	timeText   string

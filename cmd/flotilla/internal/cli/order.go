@@ -16,7 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 )
 
-// An order is a command that changes the cluster. All orders take --wait, --timeout and -o json; see AsOrder.
+// An order is a command that changes the cluster, such as "shard move". The cluster records it and carries it out later;
+// its goal is the state in which that is done. This file gives all orders --wait, --timeout and -o json; see AsOrder.
 
 // OrderJSON is what an order prints with -o json. The fields that do not apply to it are left out.
 type OrderJSON struct {

@@ -23,8 +23,8 @@ const (
 	progressLineEvery = 10 * time.Second
 )
 
-// WaitView shows the cluster's progress while a command waits. It also prints each concern that holds up copies,
-// once.
+// WaitView shows the progress of shard moves and new replicas (copies) while a command waits. It also prints each problem
+// that holds them up (a concern), once.
 type WaitView struct {
 	*Bar
 	stderr   io.Writer

@@ -15,7 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/node"
 )
 
-// member is one run of a node, from its start to its end.
+// member is one run of a node inside the process of flotilla dev, from its start to its end. All its network traffic goes
+// through the field plug. Pulling the plug cuts the node off at once, which simulates a crash.
 type member struct {
 	name, dir string
 	node      *node.Node

@@ -32,7 +32,8 @@ type View interface {
 	Note(text string)
 }
 
-// Await waits until the goal is reached, and returns a text that says so. Otherwise its error says why not.
+// Await implements --wait: it polls the cluster until the goal of a command is reached, and returns a text that says so. It
+// fails if the goal is undone, or if an obstacle, such as a group without a leader, lasts for Patience.
 func Await(ctx context.Context, cluster *admin.Client, goal Goal, view View) (string, error) {
 	w := wait{cluster: cluster, goal: goal, view: view, respondedAt: time.Now()}
 	w.progress.Text = "the cluster has not responded"
@@ -165,8 +166,8 @@ func (w *wait) judge(ctx context.Context, f Facts) (isReached bool, err error) {
 	return false, nil
 }
 
-// deadEnd says why the planner will not reach the goal, or returns "" if nothing shows that. Work that copies nothing has
-// no dry run, and a time limit instead.
+// deadEnd says why the planner will not reach the goal, or returns "" if nothing shows that. A dry run of the planner
+// covers only work that copies data. Other work counts as stuck after standstillMax without a change.
 func (w *wait) deadEnd(ctx context.Context, f Facts, now time.Time) string {
 	kind := w.goal.copiesLeft(w.progress)
 	if kind != noCopies || f.Awaited != "" {

@@ -22,7 +22,8 @@ const (
 	dryRunBackoffMax = 30 * time.Minute
 )
 
-// deadEndFinder asks the planner for a dry run, to learn whether it will reach a goal.
+// deadEndFinder keeps --wait from waiting forever. It asks the planner, which places shards and replicas, to simulate its
+// remaining work (a dry run). If the final state does not meet the command's goal, that is a dead end.
 type deadEndFinder struct {
 	// deadEnd is the last result. checkedAt is the time of that check, or of the last progress.
 	deadEnd   string
@@ -100,7 +101,8 @@ func (g Goal) deadEnd(f Facts, forecast *flotillav1.Foresight) string {
 	return "the planner finds no way (" + strings.Join(reasons, "; ") + "): start or add nodes, or make room"
 }
 
-// blockedQueue says what blocks the planner, or returns "" if it has work that goes on or begins by itself.
+// blockedQueue says what blocks the queue of shard moves and new replicas. It returns "" if some work is running, or waits
+// for something that ends by itself.
 func blockedQueue(q *flotillav1.ListCopiesResponse) string {
 	passes := func(o *flotillav1.BalanceObstacle) bool {
 		return o.Kind != flotillav1.BalanceObstacle_KIND_BLOCKED || slices.Contains([]string{"probation", "zone-wait", "maintenance"}, o.Cause)

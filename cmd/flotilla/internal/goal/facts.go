@@ -6,8 +6,10 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// Facts are what one poll has learned. Config, Map and Moves are read in this order. So if the config shows that work
-// has ended, the map shows its result, and if the map shows a hand-off, Moves shows whether it is verified.
+// Facts are the state of the cluster as one poll of --wait has read it, against which a Goal is checked. Config says which
+// group should have each shard, and Map which one serves it now. Config, Map and Moves are read in this order. So if the
+// config shows that work has ended, the map shows its result, and if the map shows a hand-off, Moves shows whether it is
+// verified.
 type Facts struct {
 	Config *flotillav1.Config
 	Map    *flotillav1.ShardMap

@@ -7,7 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 )
 
-// Goal is what an order should achieve.
+// Goal is the state that an operator's command (an order) should lead to, such as a node without replicas. --wait waits for
+// it.
 type Goal struct {
 	// check compares the cluster with the goal. It must be pure, because a wait also applies it to the state that a dry run
 	// of the planner ends in; see Goal.deadEnd.
@@ -20,8 +21,8 @@ type Goal struct {
 // needs selects the facts that a goal reads besides the map. Each costs a call in every poll.
 type needs struct{ config, status, shards, queue, settings bool }
 
-// copyKind says what can hold up the copies that lead to a goal. Without it, a wait would blame a pause for the delay of
-// a repair, which no pause holds. Whatever holds one kind also holds the later ones.
+// copyKind classifies the copies (shard moves and new replicas) that lead to a goal, by what can delay them. So a wait does
+// not blame flotilla move pause for a slow repair, which is never paused. What delays one kind also delays the later ones.
 type copyKind int
 
 const (

@@ -25,7 +25,9 @@ func isStandstill(p *flotillav1.CopyProgress) bool {
 	return p.GetIdleMs() >= max(standstillMax.Milliseconds(), 1000*rereadSeconds)
 }
 
-// blocker is something that keeps a goal from being reached. It is an obstacle unless it ends by itself.
+// blocker is something that delays the goal that --wait waits for, such as a pause or stalled copies (shard moves and new
+// replicas). If it ends by itself, the wait only mentions it. Otherwise it is an obstacle, and the wait fails after
+// Patience.
 type blocker struct {
 	// text is empty if nothing does.
 	text         string
@@ -52,7 +54,9 @@ func (g Goal) paused(f Facts, p Progress) blocker {
 	return blocker{}
 }
 
-// blocker returns what keeps the goal from being reached. The argument deadEnd is the result of the method deadEnd.
+// blocker returns the first of these that applies: a pause, an obstacle that the goal has found, a group without a leader,
+// deadEnd (why the planner cannot reach the goal), or stalled copies. While a missing node may still return, it is assumed
+// to end the blocker, unless that is a pause or needs an operator.
 func (g Goal) blocker(f Facts, p Progress, deadEnd string) blocker {
 	if pause := g.paused(f, p); pause.text != "" {
 		return pause

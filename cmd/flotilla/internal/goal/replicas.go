@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// This file has the goals of orders for replicas and nodes.
+// This file has the goals that --wait waits for after commands on replicas and nodes. Each checks the polled state of the
+// cluster (Facts), and returns what is left to do, or why the command was undone.
 
 // Drained is the goal that nodes have no replicas, because they are being drained.
 func Drained(nodes ...uint64) Goal {
@@ -70,8 +71,8 @@ func Replica(group, from, to uint64) Goal {
 	}}
 }
 
-// CopiesEnded is the goal that the selected learners of a map are gone, or have become voters. It leaves out the groups
-// that need their learners, because they lack a voter, or one of them is not up.
+// CopiesEnded is the goal that the selected learners (replicas that are still being copied) are gone, or have become
+// voters. It skips groups that need their learners, because a voter is missing or not up.
 func CopiesEnded(m *flotillav1.ShardMap, isSelected func(*flotillav1.Group, *flotillav1.GroupMember) bool) Goal {
 	learners, before := make(map[uint64][]uint64), Facts{Map: m}
 	isAway := func(m *flotillav1.GroupMember) bool { return !m.Learner && before.node(m.NodeId).GetState() != "up" }

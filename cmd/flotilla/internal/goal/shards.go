@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-// This file has the goals of orders for shards and groups.
+// This file has the goals that --wait waits for after commands on shards and groups. Each checks the polled state of the
+// cluster (Facts), in which a shard's owner is the group that should have it, and its server the group that has it now.
 
 // Shards is the goal that each shard is served by its group, and that its move is verified.
 func Shards(targets map[uint64]uint64) Goal {

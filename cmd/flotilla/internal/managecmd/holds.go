@@ -142,7 +142,7 @@ func checkHoldLength(c *cobra.Command, length time.Duration) error {
 	return nil
 }
 
-// holdGoal is what a pause or a cancellation should achieve.
+// holdGoal is what --wait waits for after a hold, that is, a pause or a cancellation of all shard moves and replica copies.
 type holdGoal struct {
 	// name is "pause" or "cancellation", and reached is the text for the goal that is reached.
 	name, reached string
@@ -154,7 +154,7 @@ type holdGoal struct {
 	patience time.Duration
 }
 
-// pauseGoal needs no patience. A move that is about to end may catch up for long, and stops counting if it stalls.
+// pauseGoal has no time limit. A move in its last phase may take long to finish, and no longer counts if it stalls.
 func pauseGoal() holdGoal {
 	return holdGoal{name: "pause", reached: "nothing but repairs is copied", inForce: report.PauseOf, left: (*flotillav1.HoldsResponse).GetRunning}
 }

@@ -16,7 +16,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-// waitBalanced waits until the planner has nothing left to do. It fails if a pause or a cancellation holds work back.
+// waitBalanced implements flotilla move wait --balanced. It polls until the planner has nothing left to move, and shows the
+// obstacles: BUSY ones end by themselves, and BLOCKED ones may need an operator. A HELD one, which is a pause or a
+// cancellation, fails the wait.
 func waitBalanced(ctx context.Context, g *cli.Globals, out io.Writer, view *cli.WaitView) error {
 	defer view.Clear()
 	// last is the last response, which arrived at respondedAt.

@@ -16,7 +16,8 @@ import (
 
 var errNoSet = errors.New("does not exist: no worker has joined it")
 
-// Set is an operator's access to a set.
+// Set gives the command flotilla partitions access to a set: the workers of one service on package client/partition. It
+// reads their keys in the cluster: the table of who owns which partition, each worker's report, and its lease (a lock).
 type Set struct {
 	client *client.Client
 	keys   store.Set

@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/partitions/plan"
 )
 
-// Status describes a set. Its JSON form is the output of a command, so it may only gain fields.
+// Status is what flotilla partitions show prints about a set: the workers of one service, and the partitions that they
+// divide among themselves. Scripts read its JSON form, so it may only gain fields.
 type Status struct {
 	Set    string `json:"set"`
 	Counts Counts `json:"counts"`
@@ -24,7 +25,7 @@ type Status struct {
 	WishesError string `json:"wishes_error,omitempty"`
 	// NewcomersWaitUntil is set if workers that have opened nothing get no share, because a load has failed.
 	NewcomersWaitUntil time.Time `json:"newcomers_wait_until,omitzero"`
-	// BrakedUntil is set if served partitions do not move, because the last that have moved open nowhere.
+	// BrakedUntil is set while moves are suspended, because no worker could open the partitions that moved last.
 	BrakedUntil time.Time `json:"braked_until,omitzero"`
 }
 

@@ -13,11 +13,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/partitions/store"
 )
 
-// view is a set at one time. Its methods send no request.
+// view is a snapshot of a set (a service's workers and partitions), from which flotilla partitions explains why a drain or
+// a pin has no effect. It joins the table of owners with each worker's report. Its methods send no request.
 type view struct {
 	store.TableKeys
 	set store.Set
-	// history is empty unless the table is planned.
+	// history has the planner's record of failures. It is empty while some worker has no report.
 	history plan.History
 	now     time.Time
 	workers []*worker
@@ -37,7 +38,8 @@ type worker struct {
 	isDraining bool
 	// held counts the partitions that the worker owns or is about to get.
 	held int
-	// restsUntil and waitsUntil are zero unless the worker rests, or waits as a newcomer.
+	// restsUntil and waitsUntil end two backoffs, or are zero. A worker rests after its own failure, and gets only what no
+	// other can take. A worker that has loaded nothing yet (a newcomer) waits after the failure of another.
 	restsUntil, waitsUntil time.Time
 }
 
@@ -143,7 +145,7 @@ func (w *worker) hasRoomFor(n int) bool {
 	return w.report.MaxPartitions <= 0 || w.held+n <= w.report.MaxPartitions
 }
 
-// brakedUntil returns when the planner next moves a served partition, or the zero time if moves are not braked.
+// brakedUntil returns until when moves are suspended because the last moved partitions did not open, or the zero time.
 func (v *view) brakedUntil() time.Time {
 	if !v.history.IsBraked(func(id int) bool { return !v.has(id) || (v.slots[id].isOpen && !v.slots[id].isMoving) }) {
 		return time.Time{}
@@ -172,7 +174,7 @@ func (v *view) lackOfRoom(w *worker) string {
 	return ""
 }
 
-// These say why a wish has no effect.
+// These say why a drain or a pin has no effect.
 const (
 	reasonGone      = "the worker is not in the set"
 	reasonDead      = "the worker's lease has ended"

@@ -20,7 +20,8 @@ import (
 // pollEvery is the interval at which a wait reads the set.
 const pollEvery = 250 * time.Millisecond
 
-// progress says how far the workers are from following a wish.
+// progress says how far a service's workers are from following a wish: an operator's drain of a worker, or pin of a
+// partition.
 type progress struct {
 	// left is 0 when they have followed it.
 	left int
@@ -29,7 +30,8 @@ type progress struct {
 	obstacle string
 }
 
-// wait polls a set until its workers have followed a wish. It gives up as the waits of package goal do.
+// wait implements --wait for flotilla partitions drain and move. It polls until the workers have followed the wish, and
+// gives up if an obstacle lasts for goal.Patience.
 type wait struct {
 	set *Set
 	// worker is the one whose lease is checked. The table shows the death of others as long as this one runs.
@@ -40,7 +42,7 @@ type wait struct {
 	pause func(context.Context) error
 
 	last progress
-	// leastLeft is the lowest progress.left so far. A trial that fails and comes back is thus no progress.
+	// leastLeft is the lowest progress.left so far. So a partition that moves away, fails and returns is no progress.
 	leastLeft int
 	// unhinderedAt is when there was last progress, or no obstacle.
 	unhinderedAt time.Time
@@ -121,7 +123,7 @@ func (v *view) drainProgress(name string) (progress, error) {
 	}
 }
 
-// move follows a new pin.
+// move tracks a partition that flotilla partitions move has pinned to a worker, until it is open there.
 type move struct {
 	id     int
 	worker string
@@ -154,7 +156,7 @@ func (m *move) progress(v *view) (progress, error) {
 		text += fmt.Sprintf(" at worker %q", p.Worker)
 	}
 	if v.lastPin < m.number {
-		// The pin has not ended the waits yet.
+		// The planner has not seen the pin yet, so it has not lifted the worker's backoff.
 		return progress{left: 1, text: text, obstacle: v.pinRefusal(m.id, w)}, nil
 	}
 	return progress{left: 1, text: text, obstacle: v.pinObstacle(m.id, w)}, nil

@@ -14,7 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/partitions/store"
 )
 
-// Every worker and caller has a copy of the wishes, so they are limited.
+// Wishes are an operator's instructions to the workers of a service: drains, which empty a worker, and pins, which tie a
+// partition to one. This file edits the one key that holds them. Every worker and caller has a copy, so they are limited.
 const (
 	// drainsMax limits Wishes.Drained. At the limit, a new drain replaces the oldest whose worker is gone, or is refused.
 	drainsMax = 1024
@@ -109,7 +110,7 @@ func (s *Set) Undrain(ctx context.Context, name string) (Order, error) {
 	})
 }
 
-// Move pins a partition to a worker. Each call makes a new pin, which ends the worker's rest and forces a trial.
+// Move pins a partition to a worker. Each call makes a new pin, so the worker tries at once, even after a recent failure.
 func (s *Set) Move(ctx context.Context, id int, name string) (Order, error) {
 	m := &move{id: id, worker: name}
 	order, err := s.update(ctx, func(v *view, wishes *plan.Wishes) (_ string, err error) {

@@ -7,7 +7,8 @@ import (
 	"strings"
 )
 
-// columns holds the positions of the shard and the group among the names of a header or of an object's fields.
+// columns says which columns of a plan file have the shard and its new group, found by the names in a header or a JSON
+// object. People write these files for flotilla shard move --file, so a row is refused if another column may be meant.
 type columns struct {
 	names        []string
 	shard, group int

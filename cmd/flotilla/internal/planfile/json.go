@@ -10,7 +10,8 @@ import (
 	"strings"
 )
 
-// readJSON reads one or more JSON values. jq prints several.
+// readJSON reads the JSON form of a plan, which assigns shards to groups for flotilla shard move --file. It takes several
+// values in a row, as jq prints them.
 func (b *builder) readJSON(text string) error {
 	decoder := json.NewDecoder(strings.NewReader(text))
 	for {
@@ -34,6 +35,8 @@ func (b *builder) readJSON(text string) error {
 
 func (b *builder) nextPlace() string { return fmt.Sprint("entry ", b.rows+1) }
 
+// readValue accepts a list of entries, one entry, an object with such a list in "shards", or an object that maps shards to
+// groups. The field "num" marks the output of flotilla config show, whose list is indexed by shard.
 func (b *builder) readValue(value json.RawMessage) error {
 	names, values, isObject := fieldsOf(value)
 	if !isObject {

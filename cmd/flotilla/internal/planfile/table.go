@@ -25,6 +25,9 @@ var (
 
 func linePlace(number int) string { return fmt.Sprint("line ", number) }
 
+// readTable reads the CSV form of a plan, which assigns shards to groups for flotilla shard move --file. The text may come
+// from a spreadsheet, an editor or flotilla shard list. Whatever is ambiguous is refused, because it could move a wrong
+// shard.
 func (b *builder) readTable(text string) error {
 	lines := strings.Split(text, "\n")
 	for i, line := range lines {
