@@ -17,7 +17,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A cluster whose data is below protocol.Serving raises itself. Each step can be repeated after a crash:
+// This file upgrades a cluster whose data is too old for this build to serve. The feature level says which formats nodes may
+// write, and protocol.Serving is the lowest one at which this build serves. A cluster below it raises its level by itself.
+// Each step can be repeated after a crash:
 //
 //  1. A node with such files starts no replica, and asks the other members for their levels. While it waits, it can go
 //     back to its old release. See mayRaiseFiles.

@@ -14,9 +14,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// At feature level 9, a cluster with TLS enforces rights, and one without demands the password of the user "default". This
-// file decides which users a cluster gets at that moment, and which clients hold it up. A certificate that is valid for a server never gets a user this way: it may be
-// meant for a node, which could then never join.
+// From feature level 9 on, a cluster with TLS checks the rights of every client, and one without demands the password of the
+// user "default". This file decides which users a cluster gets when it is created at that level or upgraded to it, and which
+// recently seen clients block the upgrade because it would lock them out. To adopt a client is to create a user for its
+// certificate. A server certificate never gets a user this way: it may be meant for a node, which could then never join.
 
 // clientsNamedMax limits the clients that a response lists.
 const clientsNamedMax = 50

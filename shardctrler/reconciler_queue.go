@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file has the observations that only the queue of copies needs; see planner.Queue.
+// This file derives the inputs of the planner's queue, which decides which transfers of shards and replicas (copies) run:
+// how far each move has come, and how long a node that is down has been silent.
 
 // endingMoves returns the moves that are catching up or handing off, sorted. The argument polled has the responses to
 // the reconciler's own requests, which are newer than the reports. It may be nil.

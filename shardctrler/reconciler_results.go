@@ -11,6 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
+// This file handles the responses to the operations and moves that the reconciler has sent to the leaders of groups. It
+// schedules retries and polls, and returns the commands that record the outcomes in the config group.
+
 const (
 	sendBackoffMin = 20 * time.Millisecond
 	sendBackoffMax = time.Second

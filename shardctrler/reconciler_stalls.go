@@ -10,8 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// The leader of the config group watches for stalls; see planner.StallWatch. It sends the idle goals to the other members
-// with its requests for reports, so that an election does not restart the wait.
+// The leader of the config group warns operators of goals that make no progress. A goal is unfinished work, such as moving a
+// shard or replacing a replica; see planner.StallWatch. The leader sends the idle goals to the other members with its
+// requests for reports, so that an election does not restart the time until a warning.
 
 const (
 	// stallCheckEvery is the shortest interval between two updates of the watch.

@@ -19,7 +19,9 @@ const (
 	servedEventsMax = 256
 )
 
-// ServedShards records the orders that end quarantines.
+// ServedShards adds an event to the cluster's event log when an operator ends the quarantine of a shard. A shard is in
+// quarantine, and is not served, if its data after a move differs from its data before. The shard's group carries out the
+// operator's order; this type only records who gave it.
 type ServedShards struct {
 	controller *Controller
 	queue      chan servedEvent

@@ -20,7 +20,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file handles two data directories with one name. The rules are in topology/succession.go.
+// This file handles two data directories with one node name, as after the replacement of a disk. The new node (an applicant)
+// must wait until the old one counts as lost, and then takes its name. If the old one returns, it runs under a changed name
+// until it can reclaim its own. The config group's rules for that are in topology/succession.go.
 
 const (
 	// applicantTTL is how long the status shows a node that no longer asks for a name.

@@ -10,8 +10,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// batchFences tracks the fences that keep the keys of a batch across groups from changing between its fetch and its
-// commit. The zero value stands for a batch without fences.
+// batchFences tracks the fences of a batch of Redis commands that uses keys of several groups. A fence makes other writers
+// of a key wait, so that the key does not change between the batch's read (fetch) and its commit. The batch's requests carry
+// a random ticket, which lets them pass its own fences. A lift is the request that removes the fences with a ticket. The
+// zero value stands for a batch without fences.
 type batchFences struct {
 	ticket uint64
 	// shards has the shards to which a lift is sent.

@@ -10,7 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 )
 
-// listKeys lists the keys with a prefix for a program, and then resumes it. step is nil unless SCAN needs the keys.
+// listKeys serves KEYS and SCAN inside a program (a Redis script or transaction). The program has been suspended, because
+// the keys are in all shards. listKeys gets those with a prefix, stores them in the program, and lets it run again. step is
+// one call of SCAN, or nil for KEYS. SCAN gets all keys at once if possible, and otherwise one page for each step.
 func (c *call) listKeys(prefix []byte, step *keyspace.Step) {
 	s, p := c.group.server, c.program
 	takesStep := step != nil && p.TakesStep(*step)

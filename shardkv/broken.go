@@ -27,8 +27,8 @@ const (
 	recheckPauseFactor = 20
 )
 
-// ValueChecks finds the broken values of a server's groups: large values that lack a page in all replicas. The
-// recoveries of release 0.5.0 have left such values.
+// ValueChecks finds the broken values of a server's groups, so that operators can restore them. A large value is stored as
+// several records, its pages. It is broken if one of them is missing in all replicas, which a recovery may have caused.
 type ValueChecks struct{ server *Server }
 
 // ValueChecks returns the checks of the server's values.

@@ -10,9 +10,11 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearlog"
 )
 
-// This file records the clears whose user this node is the first to know. Package clearlog lists the others.
+// A clear deletes a range of keys, as FLUSHDB does. This file records who has asked for one, if this node is the first to
+// know the user; package clearlog lists the other cases. Each record has a time just before the clear. The group's hybrid
+// logical clock (its moment) is raised past that time first, so that a backup as of that time still has the keys.
 
-// recordClearOps records the clears in a write that its group has admitted, and puts them after their recorded time.
+// recordClearOps records the clears in a write that its group has admitted, and raises the group's moment past their time.
 func (c *call) recordClearOps(q *flotillav1.Request) {
 	recorder, g := clearlog.RecorderOf(c.server.options.Clears), c.group
 	if recorder == nil {

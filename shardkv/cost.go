@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/reads"
 )
 
-// The processor time of programs and scans is charged to their shards, and to their client's connection. Programs are timed
-// by package batches, and scans here. No time enters the log.
+// This file charges the processor time of programs (Redis commands and scripts) and scans to their shards, for balancing the
+// load, and to their client's connection. Package batches times programs, and this file scans. No time enters the log.
 
 // Charge implements batches.Account.
 func (c *call) Charge(command int, shard shardmap.ShardID, used time.Duration) {
@@ -24,7 +24,7 @@ func (c *call) Charge(command int, shard shardmap.ShardID, used time.Duration) {
 	c.chargeOwner(owner, used)
 }
 
-// chargeOwner charges the client's connection. If that is at another node, the response takes the time there.
+// chargeOwner charges the client's connection. If that is at another node, the response reports the time to that node.
 func (c *call) chargeOwner(owner admit.Tag, used time.Duration) {
 	switch {
 	case c.origin.isClient():
@@ -102,8 +102,8 @@ func (m *meter) countTime(shard shardmap.ShardID, shardCount int, used time.Dura
 	}
 }
 
-// countScanTime divides the time of a scan among its shards. If that would give each too little to be worth counting,
-// they take turns.
+// countScanTime divides the time of a scan among its shards. If that would give each less than cost.TimedMin, only some are
+// charged, and different ones for each scan.
 func (m *meter) countScanTime(first shardmap.ShardID, further []uint32, shardCount int, used time.Duration) {
 	shards := uint64(1 + len(further))
 	parts, start := min(shards, uint64(used/cost.TimedMin)), scramble(m.scans.Add(1))%shards

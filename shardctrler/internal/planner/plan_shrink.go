@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file decides which groups are removed, and where their shards go. It looks at where the data is, and not at where
-// an earlier plan wants it.
+// This file decides which groups are removed when the cluster has too many, and where their shards go. It looks at where the
+// data is now, and not at where an earlier plan wants it. Sizes are weights: a shard of the usual size weighs 1.
 
 // filledShare is the fraction of the mean size from which a group counts as filled. Balancing tolerates no smaller groups.
 const filledShare = 1 - deadBand - shareTolerance
@@ -20,7 +20,7 @@ type removableGroup struct {
 	id raft.GroupID
 	// nodes are the nodes that keep their replicas of the group.
 	nodes []*nodeUse
-	// worth is the number of replicas that need no copy if the group stays. It is lower if the group is not filled.
+	// worth counts the replicas that need no copy if the group stays. It is scaled down if the group is not filled.
 	worth float64
 	// fullness is the total fullness of the nodes, without the groups that have been chosen so far.
 	fullness float64

@@ -10,12 +10,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file has the planner's rules for slow and distant nodes. Both keep their replicas. A distant node stops being a
-// preferred leader. A slow one stays preferred and gets stand-ins, like a node that restarts, so that no shard moves
-// because of it.
+// This file keeps leaders off nodes that take much longer than other voters to reach a majority. Such a node is distant if
+// its zone explains the delay, and slow otherwise. Both keep their replicas. A distant node stops being a preferred leader.
+// A slow one stays preferred, so that no shard moves because of it, and other voters (stand-ins) lead meanwhile.
 
-// copyForbidsTransfer reports whether a group keeps its leader for the copy of a replica. A transfer makes the copy begin
-// again, because only the current leader keeps the log entries that it will need.
+// copyForbidsTransfer reports whether a group must keep its leader because a new replica is being copied. A transfer of the
+// leadership restarts the copy, because only the current leader keeps the log entries that it will need.
 //
 // A slow leader delays every request, so it hands over anyway, but not to a node that was found slow during the same
 // copy. The copy itself may make each leader slow in turn, and would then never end.
@@ -59,7 +59,7 @@ func (p *planner) warnOfSlowNodes() {
 	}
 }
 
-// addSpeed adds the verdict on a node, and its present figures.
+// addSpeed explains whether a node is recorded as slow or distant, and adds its present round-trip times.
 func (x *Explanation) addSpeed(p *planner, id raft.NodeID) {
 	r, _ := topology.Find(p.state.Speeds, id)
 	since := topology.TimeText(r.Since / 1000 * 1000)

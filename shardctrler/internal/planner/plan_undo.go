@@ -9,8 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Several numbers of groups suit one demand. If the demand changes while groups are filled or emptied, this file goes
-// back to such a number, instead of going on to the ideal one. Design decision 90 in docs/decisions has the reasons.
+// The demand (the cluster's nodes, cores and bytes) determines the ideal number of groups, but the planner tolerates a range
+// around it. If the demand changes while groups are being added or removed, this file takes back that change as far as the
+// range allows, which saves copying data. Design decision 90 in docs/decisions has the reasons.
 
 // undoStep is the planner's step that takes back an unfinished change of the number of groups.
 type undoStep struct {
@@ -33,8 +34,8 @@ func (u undoStep) drainsUnfilledGroup() bool {
 	})
 }
 
-// drainsSinceLastConfig reports whether a drain has begun since the shards were last assigned. Its node may have caused a
-// growth, even if it has got no replica.
+// drainsSinceLastConfig reports whether a drain has begun since the shards were last assigned. Groups may have been added
+// because of the drained node, even if it has got no replica.
 func (u undoStep) drainsSinceLastConfig() bool {
 	created := u.state.Config().Created
 	return slices.ContainsFunc(u.state.Nodes, func(n topology.Node) bool { return n.State == shardmap.NodeDraining && n.Since > created })

@@ -9,8 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// moveQueue is the part of the queue that deals with shards. A shard that is not in its assigned group goes through
-// two steps: StartMove records its move, and BeginMoves lets the move begin when it is its turn.
+// moveQueue decides which moves of shards run in this plan, and why the others wait. It is the part of the queue of data
+// transfers (copies) that deals with shards. A shard that is not in its assigned group goes through two operations:
+// StartMove records its move in the config group, and BeginMoves lets the move begin when it is its turn.
 type moveQueue struct {
 	*copyQueue
 	// stalled has the sources and targets of stalled moves, each with the urgency of its most urgent one.
@@ -93,8 +94,8 @@ func (q *moveQueue) noteStalled(c *Copy) {
 	}
 }
 
-// stallOf returns the group of a move that has a stalled move, as a blocker. A stalled move blocks no move that is more
-// urgent than itself.
+// stallOf returns a blocker if the source or the target of c takes part in a stalled move. A stalled move blocks no move
+// that is more urgent than itself.
 func (q *moveQueue) stallOf(c *Copy) blocker {
 	for _, id := range [...]raft.GroupID{c.From, c.Group} {
 		if urgency, isStalled := q.stalled[id]; isStalled && urgency <= c.Urgency {

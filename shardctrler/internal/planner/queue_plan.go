@@ -8,9 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// copyQueue decides for one plan which copies run. It collects the copies and sorts them. It then hands out the
-// limited resources in that order, as if nothing were running. A started copy that gets none is held, which is how more
-// urgent work displaces it.
+// copyQueue decides for one plan which copies run. A copy is the move of a shard, or the transfer of a new replica. The
+// queue sorts the copies by urgency, and hands out the limited resources in that order, as if nothing were running. A
+// started copy that gets none is held (suspended by a mark in the state), which is how more urgent work displaces it.
 //
 // Urgency is derived from the state in every plan, and never stored. So the learner of a drain becomes a repair when its
 // group loses a voter, and a new leader of the config group arrives at the same queue.

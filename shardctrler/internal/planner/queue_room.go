@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// reclaimableRoom is the room on the disks that less urgent copies have taken. A repair that fits nowhere else takes it
-// back: first from learners, and then from moves.
+// reclaimableRoom is the disk space that less urgent transfers have taken. If the replacement of a lost or damaged replica
+// (a repair) fits on no node, the planner frees that space: it first removes learners, and then cancels moves of shards.
 type reclaimableRoom struct {
 	// ofLearners and ofMoves have the bytes that each node gains if these copies end.
 	ofLearners, ofMoves map[raft.NodeID]int64

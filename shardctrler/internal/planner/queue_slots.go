@@ -5,9 +5,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// The pace of each node says how many moves the groups that it leads take part in; see
-// ObservedNode.MovesMax. All moves of a node share one budget, so their number does not decide how much is copied. But
-// many small moves at once hide each other's round trips, and share syncs and decisions of the config group.
+// This file limits how many moves of shards run at once, for each group and each node. A node's limit
+// (ObservedNode.MovesMax) covers the groups that it leads, and follows its pace, the budget for its background work. All its
+// moves share that budget. But many small moves at once hide each other's round trips, and share syncs and decisions of the
+// config group.
 
 const (
 	// MovesPerNodeMax is the highest value of ObservedNode.MovesMax.
@@ -100,9 +101,9 @@ func (s *moveSlots) limitFor(c *Copy) blocker {
 	return blocker{}
 }
 
-// nodeLimit returns the number of moves at a node from which a move has to wait. A pace that falls holds no running move.
-// That would save no work, and each hold is a decision and a new map. A move makes way only at the moment when a more
-// urgent one starts. Otherwise a pace that rises and falls would release and hold it again and again.
+// nodeLimit returns how many moves a node may have before c must wait. A falling pace suspends no running move. That would
+// save no work, and each suspension costs a log entry and a new shard map. A running move makes way only when a more urgent
+// one starts. Otherwise a pace that rises and falls would resume and suspend it again and again.
 func (s *moveSlots) nodeLimit(c *Copy, end topology.MoveEnd) int {
 	paced := s.view.observedNode(raft.NodeID(end.ID)).MovesMax
 	switch {

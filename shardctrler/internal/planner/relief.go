@@ -12,6 +12,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
+// This file searches for a relief: a set of shard moves that takes load off a bottleneck, which is a node or a group that is
+// near its processor limit (hot). It looks for the moves that save the most processor time for each byte moved.
+
 const (
 	// shardGainMin is the utilization that a hot node or group must shed for shards to move.
 	shardGainMin = 0.10
@@ -22,7 +25,7 @@ const (
 	paybackMax = 4 * time.Hour
 	// moveOverhead is what the steps of a move cost, in bytes.
 	moveOverhead = 512 << 10
-	// Once a relief gains enough, it ends at a shard whose gain for each byte is tailFactor times lower than its own.
+	// Once a relief gains enough, it takes no shard that saves tailFactor times less for each byte than its moves so far.
 	tailFactor = 4
 	// A shard stays on a hot node if it has over dominantShare of the work that could leave. It probably causes the node's
 	// other work too, such as that of the network, and would make the next node hot.
@@ -50,8 +53,8 @@ type shardRelief struct {
 
 func (r shardRelief) gain() float64 { return r.before - r.after }
 
-// helps reports whether the relief gains enough. Half the gain suffices if it ends a critical load. Otherwise a few
-// neighbours could keep the group of a hot shard just above that mark for hours.
+// helps reports whether the relief gains enough. Half the gain suffices if it ends a critical load. Otherwise a few other
+// shards could keep the group of a very busy shard just above topology.Critical for hours.
 func (r shardRelief) helps() bool {
 	endsCritical := r.before > topology.Critical && r.after <= topology.Critical
 	return r.gain() >= shardGainMin || (endsCritical && r.gain() >= shardGainMin/2)
@@ -60,7 +63,7 @@ func (r shardRelief) helps() bool {
 // price returns the bytes of the moves with their overhead.
 func (r shardRelief) price() int64 { return r.bytes + int64(len(r.moves))*moveOverhead }
 
-// wait returns how long the load must have lasted.
+// wait returns how long the overload must have lasted to justify moving this many bytes.
 func (r shardRelief) wait() time.Duration { return paybackTime(r.price()) }
 
 func paybackTime(bytes int64) time.Duration {
@@ -108,8 +111,8 @@ func (p *planner) newReliefSearch(waits reliefWaits) *reliefSearch {
 	return s
 }
 
-// find returns the cheapest relief that it can find. A shard that would overload any other group stays, so its neighbours
-// leave instead. Once the relief gains shardGainMin, it grows only as far as the load has paid for.
+// find returns the cheapest relief that it can find. A shard that would overload any other group stays, and other shards
+// leave instead. Once the relief gains shardGainMin, it grows only as far as the duration of the overload justifies.
 func (s *reliefSearch) find(b bottleneck) shardRelief {
 	r, usedBefore := shardRelief{before: b.Utilization(), after: b.Utilization()}, b.Used
 	candidates := s.candidates(b)

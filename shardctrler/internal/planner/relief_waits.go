@@ -9,15 +9,16 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// This file decides which groups may take part in a relief while other copies run. In a large cluster some copy nearly
-// always does, and one that is stuck has no end.
+// A relief moves shards off an overloaded node or group (a bottleneck). This file decides which groups may take part in one
+// while other transfers of data run, and explains to operators what a relief waits for. It cannot wait for all transfers to
+// end: a large cluster nearly always has one running, and a stuck one never ends.
 
 // isQuiet reports whether no shard moves, is due to move, or has moved in the last LoadSettleTime.
 func isQuiet(view *clusterView) bool {
 	return view.observed.Quiet >= topology.LoadSettleTime && len(view.routes) == 0 && len(view.state.MovingShards()) == 0
 }
 
-// reliefWaits knows what the reliefs of a plan wait for. With the zero value they wait for nothing.
+// reliefWaits tells from the queue of transfers what blocks a relief. With the zero value, nothing does.
 type reliefWaits struct {
 	queue *copyQueue
 	// giving has the groups whose work will fall anyway, because urgent moves of their shards run or are in line.
@@ -70,8 +71,8 @@ func (w reliefWaits) mayTake(g topology.Group) bool {
 	return g.Born && w.isMeasured(g.ID) && !w.isSettling(g.ID) && w.blockerOf(g.ID).wait == Runs && !w.queue.isLeavingDrainedNode(g)
 }
 
-// ofFigures says when the load of a bottleneck can be trusted, or returns "" if it can now. It completes the word "once". A
-// node waits for all its groups, because their copies take its processors too. A blocked group holds up nothing else.
+// ofFigures says when the measured load of a bottleneck can be trusted, as a text that follows the word "once". It returns
+// "" if it can now. A node waits for all its groups, whose transfers use its processors too, except for blocked ones.
 func (w reliefWaits) ofFigures(b bottleneck) string {
 	for _, g := range b.groups {
 		isBlocked := w.blockerOf(g.ID).wait != Runs

@@ -8,6 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
+// This file compares nodes by their ping times, so that SpeedWatch can find those that would be slow leaders. A voter's
+// reach is its time to reach a majority of a group: the round trip to the peer that completes that majority.
+
 // Work is what a node does that may delay its own pings.
 type Work struct {
 	BytesPerSecond uint64
@@ -25,7 +28,7 @@ func (w Work) exceeds(other Work) bool {
 	return (w.BytesPerSecond >= workBytesMin && w.BytesPerSecond/2 > other.BytesPerSecond) || (w.Cores >= workCoresMin && w.Cores > 1.5*other.Cores)
 }
 
-// Links holds what the nodes have reported of their links.
+// Links holds the round-trip times that the nodes have reported for each pair of them, and how busy each node is.
 type Links struct {
 	roundTrips map[[2]raft.NodeID]topology.RoundTrip
 	work       map[raft.NodeID]Work
@@ -74,7 +77,8 @@ func (l *Links) reaches(voters []raft.NodeID) (all []topology.Reach) {
 // comparedVotersMin is the number of voters that a comparison needs. Two voters have only the link between them.
 const comparedVotersMin = 3
 
-// standings returns the standing of each voter of a group with at least comparedVotersMin voters.
+// standings returns, for each voter of a group with at least comparedVotersMin voters, its best reach in any group (Own),
+// and the reach of the fastest other voter in each of its groups (Rivals).
 func (l *Links) standings(s *topology.State) map[raft.NodeID]*topology.Standing {
 	all := make(map[raft.NodeID]*topology.Standing, len(s.Nodes))
 	var voters []raft.NodeID

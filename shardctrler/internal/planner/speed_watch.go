@@ -8,6 +8,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
+// This file decides which nodes are too slow to lead. It compares a node's reach (its round trip to a majority of a group)
+// with that of its rivals, the fastest other voter of each of its groups. A node that is much slower is Distant if its zone
+// explains that, and otherwise Slow. A finding that lasts becomes a verdict, which the config group records.
+
 // verdictAfter is how long a node must seem slower than its recorded speed before that is recorded. The figures
 // themselves take five seconds to show a change, and the leaders must have moved within 30.
 const verdictAfter = 12 * time.Second
@@ -16,14 +20,14 @@ const verdictAfter = 12 * time.Second
 // lossy link has good seconds too.
 const lapseMax = 6 * time.Second
 
-// threshold says when one round trip is much slower than another: its base or its peak must be over factor times the
-// other's, and exceed that by a margin.
+// threshold says when one round trip is much slower than another: its base (typical shortest time) or its peak (typical
+// longest time) must be over factor times the other's, and exceed that by a margin.
 type threshold struct {
 	factor                 int
 	baseMargin, peakMargin time.Duration
 }
 
-// thresholdFor returns the threshold for a verdict.
+// thresholdFor returns a lower threshold if a recorded verdict is to be prolonged, and a higher one for a busier node.
 func thresholdFor(prolongs, worksHarder bool) threshold {
 	switch {
 	case prolongs:

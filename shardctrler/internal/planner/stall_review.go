@@ -10,8 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// stallReview finds out why goals are idle. It believes the queue that a copy waits for its turn only while the copies
-// before it advance.
+// stallReview finds out for StallWatch why goals make no progress, so that operators are warned only of real stalls. A goal
+// is something that the cluster has yet to do, such as moving a shard or replacing a replica. Waiting in the queue of
+// transfers (copies) excuses a goal, but only while the transfers before it advance.
 type stallReview struct {
 	StallInput
 	watch *StallWatch

@@ -31,11 +31,12 @@ const (
 	inheritedTimeMax   = 365 * 24 * time.Hour
 )
 
-// StallWatch finds the goals that make no progress; see [UnmetGoals]. Its results are only shown, and no decision depends
-// on them. It reads no clock. The zero value is ready for use.
+// StallWatch finds the goals that make no progress. A goal is something that the cluster has yet to do, such as moving a
+// shard or replacing a replica; see [UnmetGoals]. The results only warn operators, and no decision depends on them. The
+// watch reads no clock. The zero value is ready for use.
 //
-// A goal makes progress if it comes closer than it has been, or if one of its copies gets further than before. So a loop
-// makes none. A goal that waits in the queue shares the progress of the copies that it waits for.
+// A goal makes progress if fewer steps remain than ever before, or if one of its data transfers (copies) gets further than
+// before. So a loop makes none. A goal that waits in the queue shares the progress of the copies that it waits for.
 type StallWatch struct {
 	goals map[GoalKey]*watchedGoal
 	// advancedAt records when each group last took part in any progress.
@@ -74,7 +75,7 @@ type GoalHistory struct {
 	Idle, Busy time.Duration
 	// Assumed is how long progress has been assumed since it was last seen; see StallWatch.assumeProgress.
 	Assumed time.Duration
-	// Closest is the lowest distance that the goal has had, and Distance and Position are its last ones.
+	// Distance counts the remaining steps, and Closest is its lowest value so far. Position changes with each step taken.
 	Closest, Distance, Position uint64
 	// Restarts counts the copies that have started over since the last step.
 	Restarts int

@@ -8,14 +8,15 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// comfortable is the utilization that a relief aims at, and up to which others take work.
+// comfortable is the utilization to which the planner brings an overloaded node or group, and up to which others take work.
 const comfortable = 0.70
 
-// underratingMax is how many times their cost requests may really take. Small ones have a fixed cost, which fits large
-// batches.
+// underratingMax is the factor by which the real processor time of requests may exceed the estimate. The estimate for small
+// requests is a fixed cost, which is right only if they come in large batches.
 const underratingMax = 10
 
-// loadModel predicts the utilization of nodes and groups. The planner updates it with each step that it plans.
+// loadModel predicts the utilization of nodes and groups: the processor time that they use, as a fraction of their limit.
+// The planner updates it with each move of a leader or a shard that it plans. Times are in microseconds a second.
 type loadModel struct {
 	nodes map[raft.NodeID]*nodeLoad
 	// groups is sorted by ID.
@@ -39,7 +40,7 @@ type groupLoad struct {
 	topology.GroupStrain
 	topology.Budget
 	nodes []raft.NodeID
-	// hidden is the part of its leader's unexplained time that may move with the leadership.
+	// hidden is the part of its leader's unexplained time (see nodeLoad) that may move with the leadership.
 	hidden int64
 }
 
@@ -145,8 +146,8 @@ func (m *loadModel) moveShard(w topology.ReplicaWork, from, to *groupLoad) {
 	}
 }
 
-// relieves reports whether moves between two groups take work off a group or a node that is hot, or still rests. It uses no
-// loads of shards, because most plans do not store them.
+// relieves reports whether moves between two groups take work off a group or a node that is overloaded, or was in the last
+// topology.RestTime. It uses no loads of shards, because most plans do not store them.
 func (m *loadModel) relieves(fromID, toID raft.GroupID) bool {
 	from, to := m.group(fromID), m.group(toID)
 	return from.Rest > 0 || slices.ContainsFunc(from.nodes, func(id raft.NodeID) bool {

@@ -9,10 +9,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// After a recovery, a group or the config group continues from an earlier state. The shard table may then disagree
-// with the shards that the groups hold. Each group that may differ gets a Doubt. The controller asks its leader
-// which shards it has (Settle), and the higher generation of a shard wins. Until then the planner moves none of its
-// shards.
+// This file corrects the shard table, which says which group serves each shard, after a recovery. A recovered group or
+// config group continues from an earlier state, so the table may disagree with the shards that the groups hold. Each group
+// that may differ is in doubt (it has a Doubt). A Settle operation asks its leader which shards it has, and for each shard
+// the higher generation (the later assignment) wins. Until then the planner moves none of the group's shards.
 
 // tableDiff describes how the shards of a group differ from the shard table.
 type tableDiff struct {

@@ -10,8 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Holds records which copies must not run. Operators pause and cancel copies with the commands in holds_orders.go. The
-// planner reads that, and marks the running copies that must wait. The shard map carries the marks to the nodes.
+// Holds records which copies (moves of shards, and transfers of new replicas) must not run. Operators pause and cancel
+// copies with the commands in holds_orders.go. The planner reads that, and marks the running copies that must wait. A marked
+// copy is held: the shard map carries the mark to the nodes, which suspend the copy.
 //
 // Holds is zero below feature level 6. Its slices are shared among states, so its methods replace them and never
 // modify them.

@@ -11,7 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// The commands in this file need feature level 6. The result of each is nil.
+// This file has the commands with which operators pause, resume and cancel copies: moves of shards, and transfers of new
+// replicas. They change State.Holds, which the planner obeys. They need feature level 6. The result of each is nil.
 
 // PauseMoves pauses all copies except repairs, on an operator's request. If they are already paused, it replaces the
 // end of the pause.

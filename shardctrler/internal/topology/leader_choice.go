@@ -8,8 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file chooses the leaders that the shard map names. It is frozen, because one revision of the map must have the same
-// content in all releases. The planner uses these rules too; to lead differently, give it a rule of its own.
+// This file chooses the node that the shard map names as each group's leader, which clients try first. Its results must not
+// change without a new feature level, because one revision of the map must have the same content in all releases. The
+// planner uses these rules too; to choose other leaders there, give it a rule of its own.
 
 // BestLeaders narrows nodes down to those that are not on probation, then to the fastest, and then to those in the
 // zone for leaders. It skips a step that would leave no node.
@@ -55,8 +56,8 @@ func FirstToAsk(s *State, g Group) raft.NodeID {
 	return voters[0]
 }
 
-// standInForSlots chooses a stand-in from the state alone, so that the map and the planner agree. The groups of one
-// preferred leader take turns among their best voters.
+// standInForSlots chooses the voter that leads in place of the preferred leader, in a cluster with Redis hash slots. It uses
+// the state alone, so that the map and the planner agree. The groups of one preferred leader rotate over their best voters.
 func standInForSlots(s *State, g Group, voters []raft.NodeID) raft.NodeID {
 	if voters = BestLeaders(s, g, voters); len(voters) == 0 || slices.Contains(voters, g.Preferred) {
 		return g.Preferred

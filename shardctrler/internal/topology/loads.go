@@ -9,6 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
+// This file describes the load on a shard, and applies the planner's operations that balance it: Reassign and NoteEffect.
+
 // ReassignsMax limits the shards of one Reassign. Further shards follow in a later plan.
 const ReassignsMax = 256
 
@@ -46,7 +48,7 @@ func (d *draft) reassign(o Operation, r Reassign) error {
 	if err != nil {
 		return err
 	}
-	// Turning balancing off must not withdraw the moves of an order that runs beside a relief.
+	// Turning balancing off must not withdraw the moves of an operator's order that is still being carried out.
 	keepsOrder := d.Has(protocol.Level8) && d.isRegroupingByOrder()
 	d.addConfig(o.Reason, owners, config.Pinned)
 	d.Configs[len(d.Configs)-1].Balancing = d.Has(protocol.Level6) && !keepsOrder

@@ -10,6 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
+// This file applies the commands and operations that change a group's members or its leader, in the config group's state.
+
 // observe records a membership that the group's own log has decided. It ends a pending membership change: as done if
 // this is the requested membership, and otherwise as refused.
 func (d *draft) observe(c Observe) error {

@@ -9,6 +9,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
+// This file keeps the config group's record of each move of a shard to another group: it creates the move, applies
+// operators' orders on it, and records the progress that the target reports. At the hand-off, the source stops serving the
+// shard, and the move can no longer be cancelled. A pinned shard is one that an operator has placed.
+
 const (
 	// movesKept is how many ended moves stay in the state. The oldest is deleted first.
 	movesKept = 1_000

@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Placement is what operators have decided about the replicas of a group. It exists from feature level 6 on.
+// Placement is what operators have decided about the replicas of a group: which ones are pinned to their nodes, and which
+// learners are no longer wanted. The commands in this file change it, and the planner obeys it. It needs feature level 6.
 type Placement struct {
 	Group raft.GroupID
 	// Pins has at most one pin for each node, and at most one that is pending.

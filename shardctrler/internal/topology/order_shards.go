@@ -10,6 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
+// This file applies MoveShards, an operator's command (order) that assigns shards to groups and pins them, so that the
+// planner leaves them there. It only records the goal in a new config, the table of assignments. Moves carry it out later.
+
 // ErrGoalsNeedLevel6 refuses the orders that state a goal, below feature level 6.
 var ErrGoalsNeedLevel6 = Stalef("orders for several shards or nodes, and for replicas, need feature level 6: " +
 	"upgrade all nodes, and run `flotilla upgrade finish`")
@@ -194,9 +197,9 @@ func (c MoveShards) applyTo(d *draft) any {
 	return ordered
 }
 
-// withdrawOutflows changes the owners of an order. For each shard that the order takes from a group, one stays there that
-// the planner wanted to take, if its move has not begun. The planner may have reacted to an earlier order, which this one
-// takes back.
+// withdrawOutflows modifies the owners that result from an order. For each shard that the order takes from a group, it keeps
+// one there that the planner wanted to move away, if that move has not begun. The planner may have been compensating for an
+// earlier order, which this one takes back.
 func withdrawOutflows(s *State, owners []raft.GroupID, pinned []shardmap.ShardID) {
 	if !s.Has(protocol.Level8) || !s.Config().Balancing {
 		return

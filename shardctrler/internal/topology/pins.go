@@ -9,8 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// earlierPins has the pins that unfinished orders have replaced, sorted by shard. If such an order is cancelled or
-// fails, the shard stays in its group and gets its pin back. earlierPins is empty below feature level 7.
+// earlierPins remembers the pins of shards that an operator has ordered to another group, until they have moved. A pin keeps
+// the planner from moving a shard. If the order is cancelled or fails, the shard stays in its group and gets its pin back.
+// The list is sorted by shard, and is empty below feature level 7.
 //
 // An entry counts only while its group serves the shard. The next config deletes the others, so a hand-off does not
 // have to rewrite the list.

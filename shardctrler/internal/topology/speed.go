@@ -10,8 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file records the verdicts on the speed of nodes, from feature level 7 on. In package planner, speed_links.go
-// compares the nodes, speed_watch.go decides when a finding has lasted long enough, and plan_speed.go acts on it.
+// This file records which nodes take too long to reach a majority, so that other nodes lead their groups. A verdict is the
+// Speed that the config group has recorded for a node, from feature level 7 on. In package planner, speed_links.go compares
+// the nodes, speed_watch.go decides when a finding has lasted long enough, and plan_speed.go acts on it.
 
 // Speed says how soon a node reaches a majority, compared with the other voters of its groups. A higher value is worse.
 type Speed uint64

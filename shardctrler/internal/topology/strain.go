@@ -8,6 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
+// This file tracks how long each node and group has been near its processor limit, which is called its strain. The planner
+// uses that to move leaders and shards only for a lasting overload, and to give no work back too soon.
+
 // LoadSettleTime is how long three conditions must have held before load is balanced: the leaders have measured
 // their loads, no shard of the groups concerned has moved, and the node or group has been overloaded.
 const LoadSettleTime = 30 * time.Second
@@ -19,7 +22,7 @@ const RestTime = 10 * time.Minute
 // every ten seconds, so this takes two measurements.
 const CriticalSettleTime = 15 * time.Second
 
-// Strain is the recent past of a node or a group.
+// Strain says how long a node or a group has been overloaded, and how long it is still spared from new work.
 type Strain struct {
 	// Over is how long it has been near its limit.
 	Over time.Duration
@@ -74,7 +77,8 @@ type GroupStrain struct {
 type Strains struct {
 	nodes  []NodeStrain
 	groups []GroupStrain
-	// ShedAt is the size that the cluster had when a leader last left a hot node.
+	// ShedAt is the size that the cluster had when a leader last left a hot node. While the cluster has that size, the
+	// planner moves no shards to even out the bytes that nodes lead.
 	ShedAt ClusterSize
 }
 
@@ -146,7 +150,7 @@ func TrackLoads(s *State, o *Observed, earlier Observed, elapsed time.Duration) 
 			o.Strains.ShedAt = ClusterSizeOf(s)
 		}
 		next.settle(givingGroups[g.ID] || takingGroups[g.ID], elapsed)
-		// A move uses up the time that has justified it. So further moves need further time.
+		// The overload so far has justified this move. Further moves must wait until it has lasted longer.
 		if givingGroups[g.ID] {
 			next.Over = min(next.Over, LoadSettleTime)
 			givingNodes[next.Leader] = true

@@ -12,6 +12,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
+// This file turns the results of the checks for damaged data into commands for the config group, and into the part of the
+// cluster's status that says when everything was last verified, and which damage cannot be repaired (the losses).
+
 // The checks are overdue if the oldest is older than overduePeriods times the setting verify-every, plus overdueSlack.
 // An age of two periods is normal, because a pass over the data is dated by its beginning, but is recorded only when it
 // has ended.

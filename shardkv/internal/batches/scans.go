@@ -14,9 +14,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// In a script or a transaction, SCAN first tries to return all keys at once, because each further step runs the program
-// again, and programs may rely on one step. If the program is refused with all keys, it runs again, and SCAN takes steps as
-// at the Redis port. The cursor then says so, and the later steps of the scan skip the attempt.
+// This file decides how many keys SCAN returns inside a program (a Redis script or transaction). A step is one call of SCAN.
+// The first attempt returns all keys in one step, because each further step runs the program again, and programs may rely on
+// one step. If the program is then refused, it runs again, and SCAN returns pages as it does outside programs. The cursor
+// records that, so the later steps of the scan skip the first attempt.
 
 // StepsMax limits the steps of SCAN in one program, which runs again from its beginning for each of them.
 const StepsMax = 16

@@ -13,6 +13,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
+// A recovery deletes the unreadable ranges of a replica's store. A large value consists of a key and further records
+// (pages), so that could leave half a value. This file finds the remaining parts, which must be deleted too.
+
 // Loss is what follows from the loss of some records.
 type Loss struct {
 	// Dependents lists the ranges of store keys that must be deleted with the lost records.
@@ -52,7 +55,7 @@ func Assess(ctx context.Context, view *statestore.View, lost []statestore.KeyRan
 	return loss, nil
 }
 
-// assessment is the part of Assess that concerns one copy.
+// assessment is the part of Assess that concerns the stored data (copy) of one shard.
 type assessment struct {
 	shardCopy
 	loss *Loss

@@ -16,9 +16,10 @@ import (
 // lookupBytes is the work of looking for one page, expressed in bytes that are read in order.
 const lookupBytes = 256
 
-// Checker finds the broken values in a view. It reads the records in order, and looks for the pages that each one
-// refers to. So any range can be checked by itself, however large the values are. Only one goroutine may use a Checker
-// at a time.
+// Checker finds the broken values in a view (a snapshot of a replica's store). A large value consists of a key and further
+// records, its pages, and is broken if one is missing. The Checker reads the records in order, and looks for the pages that
+// each one refers to. So any range can be checked by itself, however large the values are. Only one goroutine may use a
+// Checker at a time.
 type Checker struct {
 	// Broken has the stored names of the broken values that were found so far. It stops growing at
 	// limits.BrokenKeysMax.

@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// shardCopy is what a view has of one shard.
+// shardCopy reads the data (copy) of one shard from a view, which is a snapshot of a replica's store. Assess and Checker use
+// it to look for missing pages, the records in which a large value is stored beside its key.
 type shardCopy struct {
 	view   *statestore.View
 	shard  shardmap.ShardID

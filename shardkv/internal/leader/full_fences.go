@@ -9,9 +9,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// A batch across groups fails if a key changes between its fetch and its commit. The next batch therefore fetches with
-// a transaction whose steps have a ticket. Each step leaves a full fence on its keys, which holds back all that could
-// change them, except the commit with the same ticket. The batch lifts its fences when it ends.
+// A batch of Redis commands on keys of several groups reads (fetches) its keys, runs, and commits. It fails if a key has
+// changed meanwhile. The next batch therefore fetches with a transaction whose steps carry a ticket, a random ID. Each step
+// leaves a full fence on its keys, which makes all writes, transactions and batches wait, except the commit with the same
+// ticket. The batch removes (lifts) its fences when it ends.
 //
 // Fences are taken together with locks, and so in the same order. They exist only in the leader's memory. Losing one is
 // safe, because the commit still compares all keys.

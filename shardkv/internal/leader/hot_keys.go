@@ -7,15 +7,16 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/locks"
 )
 
-// A participant locks a key for two log writes and the messages between them, so transactions on one key run one by one.
-// A home locks nothing, and its transactions share log writes. So if a queue is slow, the group refuses the Prepares in
-// it, and offers to be their home.
+// This file speeds up transactions on several groups that queue for one key. The group that decides a transaction is its
+// home, and the others are participants. A participant locks a key for two log writes and the messages between them, so
+// transactions on one key run one by one. A home locks nothing, and its transactions share log writes. So if a queue is
+// slow, the group refuses the Prepares (requests for locks) in it, with the offer to be their home when they try again.
 //
-// Such a transaction waits here while it has locks in groups with higher IDs, which could deadlock. So these locks
-// yield: see askTimer.isDue.
+// Such a transaction waits here while it has locks in groups with higher IDs, which could deadlock. So it is aborted if
+// another request waits for those locks; see askTimer.isDue.
 //
-// Transactions that also share a key in another group would only queue there instead. They are offered a batch: if they
-// come again as programs, they all commit in one transaction.
+// Transactions that also share a key in another group would only queue there instead. They are offered a batch: if their
+// clients resend them as programs (lists of Redis commands), they all commit in one transaction.
 
 const (
 	// offerAfter is how long a Prepare waits before it gets an offer. In a faster queue, starting again does not pay.

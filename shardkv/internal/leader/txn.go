@@ -9,7 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// transactions tracks the transactions that hold or request locks in a group.
+// transactions tracks the transactions on several groups that hold or request locks in this one. They use two-phase commit:
+// Prepare locks the keys in each participant group, Decide commits the decision in the home group, and Resolve applies it in
+// the participants and releases their locks. An intent is what a participant stores until then.
 type transactions struct {
 	byNumber map[machine.TxnNumber]*openTxn
 	// wasLeader is true if this replica was the leader at the last tick.
