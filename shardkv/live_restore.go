@@ -28,7 +28,8 @@ const (
 	descriptionBytesMax = 512
 )
 
-// liveRestore is the LiveRestore service of a node.
+// liveRestore is a node's LiveRestore service, which brings keys of a backup back into a group that is serving clients. It
+// never changes a key that exists, and delays its responses so that clients are not slowed down.
 type liveRestore struct {
 	flotillav1.UnimplementedLiveRestoreServer
 	backups *backups
@@ -65,7 +66,7 @@ func (l *liveRestore) InsertKeys(ctx context.Context, q *flotillav1.InsertKeysRe
 	if err != nil {
 		return nil, grpcstatus.Error(codes.InvalidArgument, err.Error())
 	}
-	// Drop the keys of locks and workers, as backups.Load does. A caller that sends them knows no better outcome than EXISTS.
+	// Drop the keys of locks and workers, as backups.Load does. They are reported as EXISTS, for lack of a better outcome.
 	isDropped := make([]bool, len(c.Parts))
 	var kept []machine.InsertPart
 	for i, p := range c.Parts {

@@ -13,6 +13,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
 )
 
+// This file keeps the move of a shard from spreading a corrupt replica's data. The source's leader sends its data (its copy)
+// only after a majority of its group has confirmed it, by a vote on digests or by comparing records. The target compares its
+// replicas' records if it finds a difference.
+
 // compareReplicas continues to compare this replica's copy of a moving shard with those of the other replicas.
 // It calls done when the whole copy is confirmed, or after a bounded part of a large copy. If no majority has
 // confirmed that part, waitingFor gives the reason. It does not call done if the server closes. An urgent comparison is

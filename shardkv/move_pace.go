@@ -14,8 +14,8 @@ import (
 // new shard map. It is what paces the moves of small shards.
 const moveCost pace.Cost = 2 << 20
 
-// movePace makes the pages of moves pause for clients. It holds a page back at the source's leader, and again at the
-// target's leader, which also waits for its followers.
+// movePace keeps the moves of shards within the node's budget for background work (the pace). It delays each batch of data
+// (a page) at the source's leader, and again at the target's leader, which also waits for its followers.
 type movePace struct {
 	pacer *pace.Pacer
 	// followers is Options.OtherNodes.
@@ -26,8 +26,9 @@ type movePace struct {
 	writeRate func() int64
 }
 
-// storingStage returns the stage in which the node stores pages. They do not pass the throttle for compactions. So the
-// minimum rate does not apply while that is on, or the pages would deepen level 0 until the store blocks all writes.
+// storingStage returns the stage to which storing pages is charged. Pages bypass the throttle that slows writes while
+// compactions are behind. So while that throttle is on, it returns a stage without a minimum rate. Otherwise the pages would
+// deepen the store's level 0 until it blocks all writes.
 func (m movePace) storingStage() pace.Stage {
 	if m.writeRate != nil && m.writeRate() > 0 {
 		return pace.NotACopy

@@ -13,7 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Migration is the Migration service of a node: Server.Pull, and the operator's side of quarantines.
+// Migration is the Migration service of a node: Server.Pull, and the operator's side of quarantines. If a move has changed a
+// shard's data, the shard is in quarantine: requests for its keys fail until an operator decides.
 type Migration struct {
 	*Server
 	// RecordServed adds the order of the caller in ctx to the cluster's events, once for each move. ServeShard needs it.

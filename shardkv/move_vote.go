@@ -13,8 +13,9 @@ import (
 // digestWait limits how long one request waits for a replica's digest. The target then asks again.
 const digestWait = 500 * time.Millisecond
 
-// vote is one attempt of the source's leader to have its digest confirmed by the voters; see package moves. It ends with
-// the request that has caused it, and only its result is kept.
+// vote is one attempt to confirm that the leader's data for a departing shard is not corrupt, before it is sent or deleted.
+// Each voter reports its digest (checksum) of the shard at one log index, which is its ballot. The vote ends with the
+// request that has caused it, and only its result is kept.
 type vote struct {
 	request   *pullRequest
 	agreement *moves.Agreement

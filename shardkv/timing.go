@@ -16,7 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// These are the intervals of runDueChecks.
+// A group's time advances only through log entries. So its leader periodically checks whether keys or sessions are due to
+// expire, and then proposes an entry (it "commits the time"). The same loop raises feature levels. These are its intervals.
 const (
 	// dueCheckInterval is how late expired keys may be removed.
 	dueCheckInterval = 100 * time.Millisecond

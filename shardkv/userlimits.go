@@ -13,9 +13,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// The requests of a user with limits wait here, before anything else knows of them. The stream is still read meanwhile.
-// So renewals and later steps of transactions pass, the client's probes are answered, and each request is refused while
-// its caller still waits for it.
+// This file enforces the rate limits of users. A request over the limit waits here, before it is submitted. Its stream is
+// still read meanwhile, so that lease renewals, later steps of transactions and probes can pass, and so that a request can
+// be refused before its caller times out. A seat is a connection's handle on its user's limits.
 
 // waitingRequestBytes is the memory of a waiting request, besides its encoded size.
 const waitingRequestBytes = 1 << 10

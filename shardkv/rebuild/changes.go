@@ -19,7 +19,8 @@ const changedBytesMax = 256 << 20
 // nameOverheadBytes is the approximate overhead of a name in a set.
 const nameOverheadBytes = 48
 
-// Changes lists the changes in a cluster that is still being rebuilt. It may include records that have not changed.
+// Changes lists the records that have changed while a backup's logs were replayed up to a later time (the cut), so that a
+// standby cluster or an export need copy only those. It may include records that have not changed.
 type Changes struct {
 	// Names has the keys and pages that were written or deleted, by shard.
 	Names map[shardmap.ShardID]map[string]struct{}

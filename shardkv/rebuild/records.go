@@ -11,7 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Record is a key, or a page of a large collection.
+// Record is a key, or one stored part (a page) of a large collection, as the cluster had it at the cut: the point in time to
+// which its backup was replayed. Restores and exports read these records.
 type Record struct {
 	Name  []byte
 	Type  byte

@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Difference is the result of comparing the target's stored copy with what the source has handed off. The zero value
-// means that they are equal.
+// Difference is the result of checking a moved shard: the target group compares what it has stored (its copy) with what the
+// source group had when it stopped serving the shard (the hand-off). The zero value means that they are equal.
 type Difference struct {
 	// What is the quoted name of an item, or a description.
 	What string
@@ -18,10 +18,10 @@ type Difference struct {
 	MayBeDeleted bool
 }
 
-// FirstDifference compares a page of the copy that the source has handed off with the target's copy in view. The page
-// lies between the positions from and to, and to is nil for the last page. It ignores items that the target has changed since it began to serve the
-// copy (MoveActivate). It returns a key that may be deleted only if it finds no other difference. What cannot be read is
-// an error, and no difference.
+// FirstDifference compares one batch of the source's items (a page) with the target's copy in view. The page lies between
+// the positions from and to, and to is nil for the last page. Items that the target has changed since it began to serve the
+// shard (MoveActivate) are ignored. A missing key that a client may have deleted is reported only if nothing else differs.
+// An unreadable record is an error, not a difference.
 func FirstDifference(view *statestore.View, status *ImportStatus, items []MoveItem, from, to []byte) (Difference, error) {
 	state, err := ReadGroup(view)
 	if err != nil {

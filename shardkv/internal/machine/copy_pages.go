@@ -10,7 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// The target of a move copies the shard in pages. The source reads each page from one view.
+// When a shard moves, the source group sends its stored data (its copy) in batches called pages, each read from one
+// snapshot. ScanCopy builds the pages of the first, full pass. TouchedSince builds those of the catch-up, from the log of
+// the items that have changed meanwhile (touches). An answer is a stored response to a write, kept for retries.
 
 // pageExaminedMax limits how many records are examined for one page. It bounds the time to build a page if most records
 // are skipped.

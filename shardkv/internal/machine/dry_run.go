@@ -5,12 +5,13 @@ import (
 	"slices"
 )
 
-// A batch cannot take a write back. So if an operation has MustSucceed, its branch is first tried on a forecast, which
-// keeps the writes in memory. If such an operation fails there, the whole write or transaction is undone: it changes
-// nothing, and its number is closed.
+// This file implements Op.MustSucceed, which cancels a whole write or transaction if the operation fails. A batch of the
+// store has no rollback, so the operations are first tried on an in-memory overlay (a forecast). If such an operation fails
+// there, the request is "undone": it changes nothing, and its sequence number can never take effect.
 //
-// A participant does not know which branch the home will select. So it reports the failures of both, and the Decide
-// tells the home about them. The keys stay locked until then, so what has passed its dry run also succeeds at Resolve.
+// In a transaction on several groups, a participant does not know whether the deciding group (the home) will select Ops or
+// Otherwise. So it reports the failures of both, and the Decide tells the home about them. The keys stay locked until then,
+// so what has passed its dry run also succeeds at Resolve.
 
 // Failure is the result that an operation with MustSucceed would have.
 type Failure struct {

@@ -8,6 +8,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
+// This file makes a retried write take effect at most once. A client numbers the writes of its session, and the shard stores
+// each answer under that number, in a reusable slot. A retry gets the stored answer. To close a number is to store a refusal
+// under it, so that a write which is still on its way has no effect.
+
 // writeNumber identifies a numbered write in one shard.
 type writeNumber struct {
 	shard *Shard

@@ -11,8 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// A shard has two expiry indexes, and each entry of the log works on both. So programs that wait for the end of a lease
-// do not wait for the removal of other keys, however many have expired.
+// An expiry index lists a shard's keys by their expiry, so that applying a log entry can find and remove those that are due.
+// A shard has two, and each log entry works on both. So a client that waits for a lock or lease to expire does not wait for
+// the removal of ordinary keys, however many have expired.
 const (
 	// leaseIndex has the keys for which HoldsLease is true, from level 7 on.
 	leaseIndex = iota
@@ -21,7 +22,7 @@ const (
 	expiryIndexCount
 )
 
-// HoldsLease reports whether a stored name is that of a place in a named lock, a record of an owner, or a virtual etcd.
+// HoldsLease reports whether a stored name is a queue entry of a named lock, a record of a client.Owner, or a virtual etcd.
 func HoldsLease(name []byte) bool {
 	return isPlace(name) || keyname.IsOwnership(name) || keyname.MayBeEtcd(name)
 }

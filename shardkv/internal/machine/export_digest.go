@@ -12,7 +12,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Export is what a replica has in memory for a shard that is exporting or handed off.
+// Export keeps the digest (checksum) of a shard that is moving out of this group, so that the source's replicas and the
+// target can check that they have the same data. The digest is the result of one background scan, plus the changes since. A
+// mark is a log entry at which the replicas remember their digests, to compare them. An Export exists only in memory.
 type Export struct {
 	// scan computes the digest of the copy at the start of the export. It is nil until the scan is created.
 	scan *DigestScan

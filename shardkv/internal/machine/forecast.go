@@ -8,9 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// The keys of an intent are locked, and its time is fixed. So Prepare can tell which results Resolve will have, except
-// for the versions of writes: other keys of the shard may be written in between. It runs the operations with the code
-// that Resolve uses, but keeps their writes in memory.
+// A forecast is the results that a prepared transaction (an intent) will have when it commits. Prepare returns it, which
+// saves a round trip. The keys are locked and the time is fixed, so only the versions of writes are unknown: other keys of
+// the shard may be written in between. Prepare runs the code that Resolve uses, but keeps the writes in memory.
 //
 // Only the proposer computes a forecast, so it must not change anything, not even the work that the entry is charged.
 

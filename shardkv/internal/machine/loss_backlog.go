@@ -11,9 +11,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// The backlog is the part of the log that the survivor of a recovery had stored, but not applied, when it lost keys.
-// Other replicas have proposed these entries for a state that still had the keys. A program writes only the records of
-// a value that it has changed, so it must not take effect on any other value than the one that it has read.
+// A group that has lost its majority can be recovered from one surviving replica, which deletes the keys that it cannot
+// read. This file keeps the backlog, the entries that the survivor had stored but not yet applied, from corrupting values.
+// Those entries were proposed for a state that still had the keys. A Redis command writes only the changed parts of a value,
+// so it must take effect only on the value that it has read.
 //
 // So no compare in the backlog is skipped. That alone is not enough. A shard that has lost keys diverges: it assigns
 // other versions than the lost replicas did, so an equal version may stand for another value. Therefore a compare with

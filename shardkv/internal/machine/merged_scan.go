@@ -12,8 +12,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/names"
 )
 
+// The store sorts keys by shard first, so a scan in key order would have to seek in every shard. A merged scan instead takes
+// the key names from a sorted cache (NameCache), and looks each one up. A page is one batch of its results, a load fills a
+// gap of the cache from the store, and a copy is a shard as this replica stores it.
+
 const (
-	// loadsPerScanMax limits the loads for one page. It needs two if its keys lie in two gaps of the cache.
+	// loadsPerScanMax limits the loads for one page. A page needs two if its keys lie in two gaps of the cache.
 	loadsPerScanMax = 2
 	// skippedNamesMax is the number of names without a result after which a page ends.
 	skippedNamesMax = 2048
@@ -24,8 +28,7 @@ const (
 	namesPerSuspect = 8
 )
 
-// MergedScan reads one page of a span from several shards, in key order. It takes the names from the replica's cache,
-// and looks each one up. Any goroutine may use it.
+// MergedScan reads one page of a key range from several shards, in key order. Any goroutine may use it.
 type MergedScan struct {
 	names  *NameCache
 	span   Span
@@ -59,8 +62,8 @@ func (s *MergedScan) IsShort(lookUpsMax int) bool {
 	return gap.IsEmpty() && len(found) <= lookUpsMax+1 && !declines
 }
 
-// Load tries to cache the names that the page needs. It must be called before the view of the page is opened. A load
-// seeks in all copies of the replica, so there is none if the caller scans fewer than half as many shards.
+// Load tries to cache the names that the page needs. It must be called before the view of the page is opened. A load seeks
+// in all copies of the replica, so it is skipped if the caller scans fewer than half of them.
 func (s *MergedScan) Load(open func() (*statestore.View, error), shardsScanned int) {
 	for range loadsPerScanMax {
 		found, gap := s.names.list(names.Latest, s.ranges, s.namesNeeded())

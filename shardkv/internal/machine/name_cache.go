@@ -13,9 +13,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/names"
 )
 
+// The store sorts keys by shard first. To spare scans a seek in every shard, a replica caches the key names of scanned
+// ranges in sorted order (package names). This file keeps that cache up to date with writes, and fills its gaps from the
+// store, which is called a load. A copy is a shard as this replica stores it.
+
 const (
-	// loadUnitBytes is how much of the tables a load of one unit reads in each copy. That is half a block, so it
-	// adds little to the cost of the seek.
+	// loadUnitBytes is how many bytes of table files the smallest load reads in each copy. Larger loads read multiples of
+	// this unit. It is half a block, so it adds little to the cost of the seek.
 	loadUnitBytes = 8 << 10
 	// loadBytesMax limits a load in all copies together.
 	loadBytesMax = 16 << 20
@@ -30,7 +34,7 @@ type NameCaches struct {
 	Seeks, NamesRead atomic.Uint64
 }
 
-// NameCache connects a replica to its cache of names; see package names. It has no effect on the state.
+// NameCache is a replica's cache of key names. It has no effect on the replicated state.
 type NameCache struct {
 	cache  names.Cache
 	shared *NameCaches

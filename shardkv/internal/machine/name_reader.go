@@ -26,16 +26,16 @@ const (
 // errDense ends the reading of a range that has too many names.
 var errDense = errors.New("the range has many names")
 
-// nameReader reads all names of a range from several copies, without their values. It seeks once in each copy, and
-// shortens the range on the way, so that the work is bounded.
+// nameReader reads the key names of a range from several locally stored shards (copies), without their values. It fills the
+// NameCache, and serves scans that miss it. It seeks once in each copy, and shortens the range on the way to bound the work.
 //
-// Each copy adds to an allowance, and each name takes from it. If the allowance runs out, the range ends at that name.
-// So the first copy sets the end, and the others move it only if they have many more names.
+// The allowance is a budget in bytes: each copy adds to it, and each name takes from it. If the allowance runs out, the
+// range ends at that name. So the first copy sets the end, and the others move it only if they have many more names.
 type nameReader struct {
-	// part is the range to read. It may begin before wanted. Its beginning is given up if that takes too much.
+	// part is the range to read. It may begin before wanted. The names before wanted are dropped if the allowance runs out.
 	part names.Range
-	// wanted is the range of the scan. part keeps namesMin names from its beginning on, unless fewer fill a page.
-	// namesMin is at least 1.
+	// wanted is the range of the scan. part is never shortened to fewer than its first namesMin names, unless fewer already
+	// fill a response. namesMin is at least 1.
 	wanted   names.Range
 	namesMin int
 	// bytesPerCopy is what each copy adds to the allowance.

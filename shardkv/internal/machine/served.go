@@ -8,6 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
+// This file serves package rebuild, which replays a backup's log outside a cluster and must tell which records have changed.
+// A page is a stored part of a large value. A stage holds the pages of a value that is still being restored.
+
 // ServedName extracts the shard and the name from the store key of a key or a page. ok is false for other records, and
 // for copies of shards that the group does not serve. The caller sets isRange if storeKey is the start of a range, which
 // may have any name.

@@ -8,10 +8,11 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 )
 
-// A stage holds the pages of a value that several Insert commands restore. No key refers to them yet.
+// A large value is stored in parts, called pages. If restoring it takes several Insert commands, the pages wait in a stage
+// until the last command stores the key. A marker record stands for the stage.
 //
-// Its marker has the name of a cleanup marker, but another type. So whoever skips the pages of deleted values skips the
-// staged ones too, and a move takes the stage along. The marker ends in one of two ways:
+// A marker is named like a cleanup marker, which schedules the removal of a deleted value's pages, but has another type. So
+// code that skips deleted pages skips staged ones too, and a move takes the stage along. The marker ends in one of two ways:
 //
 //   - The entry that stores the key deletes it. The pages then belong to that key.
 //   - It becomes a cleanup marker, because the key has appeared, pages are lost, or the marker has expired. So a restore

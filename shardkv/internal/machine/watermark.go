@@ -11,8 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// CompactSession compacts a session: it replaces the session's records in the shards by a single watermark for the group. It
-// needs level 4. See "Compacted sessions" in the package comment.
+// CompactSession saves the memory of a client session, which has a record in every shard that it has written, to detect
+// retries. It replaces these records by one number for the whole group, the watermark: the client waits for no answer below
+// it. It needs level 4. "Compacted sessions" in the package comment has the rules.
 type CompactSession struct {
 	ID SessionID
 	// Watermark is a sequence number that the client never uses. It acknowledges all lower numbers in all shards.

@@ -20,7 +20,9 @@ type comparisonID struct {
 	round uint64
 }
 
-// Agreement records how much of a replica's copy of a shard is known to equal that of a majority.
+// Agreement records how much of a replica's data for a moving shard (its copy) is known to equal that of a majority of its
+// group. The source's leader needs that before it sends the data, so that a move cannot spread corruption. A vote on the
+// replicas' digests confirms the whole copy. If that cannot decide, the stored records are compared range by range.
 type Agreement struct {
 	id comparisonID
 

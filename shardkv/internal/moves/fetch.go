@@ -6,8 +6,9 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// fetch describes the pages that are on their way from the source to the window. One request is in flight, because each
-// page begins where the previous one ends. If the source is far, a response has many pages.
+// fetch tracks the batches of a moving shard's data (pages) on their way from the source to the window, which is the pages
+// that the target has proposed but not applied. One request is in flight, because each page begins where the previous one
+// ends. If the source is far, a request has a credit: a size up to which the response may carry further pages.
 type fetch struct {
 	// pages have arrived, and have not been proposed or compared yet. Only the first one is decoded.
 	pages []*Page

@@ -7,10 +7,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// While a move is held, its source keeps recording each change of the shard. What the target must fetch to catch up
-// with those changes is the backlog. The move is given up when the backlog exceeds what was copied, or when it has grown
-// by that size divided by backlogDivisor during one hold. Catching up cannot be paused and slows down the shard's
-// clients, so a new copy is then the better choice. Neither limit is below backlogBytesMin.
+// The config group can pause the move of a shard, which is called a hold. This file decides at which steps the target may
+// wait, and when it gives the move up instead. During a hold, the source keeps recording each change of the shard. What the
+// target must fetch to catch up with those changes is the backlog. The move is given up when the backlog exceeds what was
+// copied, or when it has grown by that size divided by backlogDivisor during one hold. Catching up cannot be paused and
+// slows down the shard's clients, so a new copy is then the better choice. Neither limit is below backlogBytesMin.
 const (
 	backlogBytesMin = 32 << 20
 	backlogDivisor  = 10

@@ -57,8 +57,9 @@ const (
 
 func (p phase) isServed() bool { return p >= comparingPages }
 
-// Importer decides the next step of one import, at the leader of the target group. It does no
-// I/O.
+// Importer decides the next step of moving one shard into a group, at that group's leader. It does no I/O. It pulls the
+// shard from the source group in batches (pages), catches up with later changes, and asks the source to stop serving (the
+// hand-off). It then serves the shard, verifies what it has stored (its copy), and lets the source delete its own.
 //
 // Its only inputs are the applied state and the source's responses. After a leader change, the new importer asks the
 // source again.
@@ -238,7 +239,8 @@ func (v *Importer) Next(now time.Time, target Target) Action {
 	return v.askForPages(now, target, flotillav1.PullRequest_WANT_TOUCHED, progress.ChangesPosition)
 }
 
-// nextWhileServing verifies the served copy. Then it asks the source to delete its copy.
+// nextWhileServing verifies the served copy. Then it asks the source to delete its copy. The cases are in order of priority:
+// finishing, an operator's order to finish anyway, copies that differ, and the ordinary steps of the verification.
 func (v *Importer) nextWhileServing(now time.Time, target Target) Action {
 	if !v.phase.isServed() {
 		v.resetFailures()

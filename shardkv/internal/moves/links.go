@@ -6,8 +6,8 @@ import (
 )
 
 const (
-	// longRoundTrip is the round trip from which a link gets a credit. On a shorter one, it would not speed the copy up
-	// enough to pay for the delay of clients.
+	// longRoundTrip is the round-trip time from which a move keeps more bytes in flight on a link (a credit). On a faster
+	// link, the gain would not be worth the delay for clients.
 	longRoundTrip = 5 * time.Millisecond
 	// probeInterval is the shortest time between two measurements of the links.
 	probeInterval = 50 * time.Millisecond
@@ -27,8 +27,9 @@ const (
 	chunkRoundTrips = 2
 )
 
-// links knows the round trips from the target's leader to the source's leader, and to a majority of its own group. They
-// are measured with empty messages, because the time of a page cannot tell a long link from a narrow one or a slow disk.
+// links holds the round-trip times from the leader of a move's target group to the source's leader, and to a majority of its
+// own group. They decide the size of the source's responses, and how many log entries with data (chunks) are in flight.
+// Empty messages measure them, because the time of a transfer cannot tell a long link from a narrow one or a slow disk.
 type links struct {
 	// toSource has the latest round trips to the source.
 	toSource []time.Duration

@@ -10,6 +10,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
 )
 
+// This file handles a move whose data differs between replicas, or between the source group and the target group. The
+// importer has both groups compare their replicas, which repairs a corrupt one. If a difference remains, both groups keep
+// their data (their copies) until an operator decides.
+
 const (
 	// rechecksMax is how many times both groups compare their replicas before a difference between their leaders is final.
 	rechecksMax = 2
@@ -34,8 +38,8 @@ type mismatchState struct {
 	firstMissing string
 }
 
-// beginSearch fetches the source's copy again, after the digests have shown a difference that no repair has removed.
-// The pages only serve to name an item in the log. They cannot acquit the copy, because a client may have overwritten what
+// beginSearch fetches the source's copy again, after the digests have shown a difference that no repair has removed. The
+// search only names an item for the node's log. It cannot prove the copy right, because a client may have overwritten what
 // was wrong. So the difference is committed first: the search may take long, and needs the source.
 func (v *Importer) beginSearch() {
 	v.mismatch.hasSearched = true

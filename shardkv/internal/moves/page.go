@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
 )
 
-// Page is a page of the source's copy, or of what clients have changed since it was read.
+// Page is one batch of a moving shard's data, as the target group receives it: a part of what the source stores (its copy),
+// or of what clients have changed since. The target turns it into log entries, or compares it with its own copy.
 type Page struct {
 	startPosition []byte
 	requestKind   flotillav1.PullRequest_Want

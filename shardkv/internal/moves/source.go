@@ -23,7 +23,8 @@ const (
 	touchBytes = 64
 )
 
-// Source is a view of the source group's store, together with the leader's in-memory state of the move.
+// Source builds the responses of a group that a shard is leaving. It reads batches (pages) of the shard's data, or of its
+// recorded changes (touches), from a snapshot of the store. A request's credit is how many bytes of pages it allows.
 type Source struct {
 	*statestore.View
 	// Export is nil if the shard is not being exported.

@@ -9,6 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
 )
 
+// Before a group sends a shard to another, its voters confirm that the leader's data is not corrupt. Each computes a digest
+// of its own data (its copy) with a scan, and reports the digest at an agreed log index as its ballot.
+
 // ScanIdleMax is how long the scan of a copy may read nothing before it counts as stalled. The pace pauses a scan for
 // two seconds at most.
 const ScanIdleMax = 20 * time.Second

@@ -7,8 +7,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Limits of the chunks that are proposed and not applied yet. At a limit the importer waits. It may always have one
-// chunk in the log, however large that is.
+// The target of a move writes each batch of the shard's data (a page) to its log as one entry, a chunk. The window is the
+// chunks that are proposed and not applied yet. On a link with a long round trip, a credit in bytes enlarges it. At one of
+// these limits the importer waits, but it may always have one chunk in the log, however large that is.
 const (
 	// windowChunksMax and windowBytesMax apply to one import without a credit. More would make the writes of the target's
 	// other shards wait longer behind the chunks.
@@ -61,8 +62,9 @@ func (c *Chunk) TakeCommand() []byte {
 func (v *Importer) hasRoomInWindow(target Target) bool {
 	w := &v.inflight
 	isNodeFull := w.nodeBytes != nil && *w.nodeBytes >= nodeWindowBytesMax
-	// A client's write waits behind all chunks in the log, apart from those that are on the wire. During a later attempt
-	// no group may be serving the shard, and speed matters more. So it does below the rate that the operator has asked for.
+	// A client's write waits behind all chunks in the log, apart from those that are on the wire. During a later attempt no
+	// group may be serving the shard, and speed matters more. Speed also comes first while the copy is slower than the
+	// operator's minimum rate.
 	isHurried := target.IsBelowMinRate && !target.Import.HasAllChunks
 	yields := target.HasClients && target.Import.Attempt == 1 && !isHurried
 	hasRoom := !yields && w.chunks < windowChunksMax && w.bytes < windowBytesMax

@@ -15,7 +15,8 @@ const (
 	blockNamesMin = 8
 )
 
-// block holds sorted names. The package comment has its format.
+// block holds sorted key names of the cache, with prefix compression. Each entry has the number of bytes that it shares with
+// the previous name (uvarint), the length of the rest (uvarint), and that rest, its tail.
 type block []byte
 
 // newBlock returns a block with a copy of data, and room to grow.

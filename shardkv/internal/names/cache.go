@@ -15,8 +15,10 @@ const keptBufferBytes = 64 << 10
 // Latest is the index for a caller of Cache.List that has not opened its view yet.
 const Latest = math.MaxUint64
 
-// Cache has the names of one replica. The goroutine that applies the log calls BeginBatch, Note, EndBatch and Committed,
-// in this order. Any goroutine may call the other methods.
+// Cache keeps one replica's key names in sorted order, for the ranges that clients scan, so that a scan need not seek in
+// every shard. A cached range is a segment, and a Load adds one from a snapshot of the store (a view). A segment may still
+// have the names of deleted keys, but lacks none that exist. The goroutine that applies the log calls BeginBatch, Note,
+// EndBatch and Committed, in this order. Any goroutine may call the other methods.
 type Cache struct {
 	// Budget must be set before the first call. If it is nil, nothing is cached.
 	Budget *Budget

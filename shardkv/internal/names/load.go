@@ -15,8 +15,9 @@ const (
 	insertsPerLookUp = 16
 )
 
-// A load of one unit costs little more than a scan without the cache. Larger loads are paid with a part of what earlier
-// hits have saved. So a cache that is new, or too small, does not make scans slower.
+// The size of a load is counted in units, whose size in bytes the caller chooses. Reading one unit costs little more than a
+// scan without the cache. Each cache hit earns credit for further units. So a cache that is new, or too small, does not make
+// scans slower.
 const (
 	// UnitsMax is the size of the largest load.
 	UnitsMax    = 4
@@ -26,7 +27,8 @@ const (
 	missesPerLoad = 8
 )
 
-// Load fills a gap between cached ranges. Its owner opens a view after BeginLoad, and must call Finish or Cancel.
+// Load adds a range of key names to the cache (a segment), after a scan has missed it. Its owner calls BeginLoad, reads the
+// names from a new snapshot of the store (a view), and must call Finish or Cancel.
 type Load struct {
 	// Gap is the uncached range that the owner may load. The wanted range begins in it.
 	Gap Range

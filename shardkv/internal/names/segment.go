@@ -17,7 +17,8 @@ const (
 	blockOverheadBytes   = 40
 )
 
-// segment has the names of a range. The mutex of its cache guards all fields that say nothing else.
+// segment is one cached range of key names, sorted and divided into prefix-compressed blocks. The cache loads and evicts
+// whole segments. The cache's mutex guards the fields, unless they are atomic or their comment names another.
 type segment struct {
 	cache  *Cache
 	bounds Range

@@ -15,6 +15,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
+// An owner is a lease of a client, whose keys are deleted when it ends. This file runs the commands that maintain its
+// records: the lease, the list of its keys, and the reservation of its number. An owned key has a special expiry, the
+// owner's mark. A sweep checks whether the lease has ended, and pruning drops listed keys that have lost the mark.
+
 const (
 	// pruneSlack is how many entries a key list may have beyond twice its length after the last pruning.
 	pruneSlack = 1024
@@ -115,7 +119,7 @@ type keyList struct {
 	pruneAt uint64
 }
 
-// key list returns the owner's key list. If there is none, exists is false, and key list.save creates it.
+// keyList returns the owner's key list. If there is none, exists is false, and keyList.save creates it.
 func (o ownerRecords) keyList() (r *keyList, exists bool) {
 	key := o.space.Stored(o.id.KeyList())
 	exists = key.Exists()

@@ -37,8 +37,9 @@ type Node struct {
 	Go func(task func()) bool
 }
 
-// Reaper removes the keys of owners that have ended, and prunes the key lists of the others. It stores nothing, and may
-// give up at any step. It is safe for concurrent use.
+// Reaper deletes the keys of owners (leases of clients) that have ended. For a live owner, it prunes the list of its keys:
+// it drops those that were deleted or overwritten. The state machine reports when an owner is due for this check, a sweep.
+// The Reaper stores nothing, and may give up at any step. It is safe for concurrent use.
 type Reaper struct {
 	ctx  context.Context
 	node Node

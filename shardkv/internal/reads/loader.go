@@ -17,7 +17,8 @@ import (
 // runs out of memory.
 const pageMemoryFactor = 3
 
-// loader gives a program its keys. It reports a key with an obstacle as unknown, and the program runs on without it.
+// loader reads keys from the store for a read-only program (Redis commands or a script). A key may have an obstacle: it is
+// locked, or its shard is in quarantine or not served here. The loader then reports it as unknown, and the program runs on.
 type loader struct {
 	source   *Source
 	sharding shardmap.Sharding

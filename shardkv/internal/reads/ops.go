@@ -11,7 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// ops is a read with a query for each of some shards.
+// ops is a read that consists of plain operations, such as gets and scans, with one query (a part) for each of its shards.
+// It stops at an obstacle, such as a locked key or a shard that is not served here. A part that is a check returns no
+// values: it only says whether its keys may have changed since an earlier read.
 type ops struct {
 	layout layout
 	parts  []requests.PartRead

@@ -16,7 +16,8 @@ import (
 // ShortPagesMax is how many pages of collections a program may read unless it runs as a long read.
 const ShortPagesMax = 16
 
-// program is a read that consists of commands or scripts.
+// program is a read that consists of Redis commands or scripts. It runs on one snapshot, without a log entry. If it meets a
+// lock, lacks memory or needs keys of other groups, its Outcome tells the caller how to run it again.
 type program struct {
 	*batches.Program
 	sharding shardmap.Sharding
@@ -41,7 +42,7 @@ func (r *program) Prepare(*Replica, Effort) {}
 
 func (r *program) run(s *Source) Outcome { return r.runAt(s, max(s.state.Time, s.clock)) }
 
-// runAt runs the program with the given time, unless it passes a lock.
+// runAt runs the program as of the given time, or as of the time of a newer lock whose key it reads (passes).
 func (r *program) runAt(s *Source, now int64) Outcome {
 	// The locks on known keys come first. They set the time of the run, and may have ended by the time that a slow script
 	// gets to them.

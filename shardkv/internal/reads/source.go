@@ -44,7 +44,9 @@ func (r *Replica) prefetch(p *statestore.Prefetcher, shard shardmap.ShardID, key
 	p.Add(machine.AppendValueKey(buf[:0], shard, r.Cache.LatestIncarnation(shard), key))
 }
 
-// Source is a group's state in one view. It answers one read at a time, and can be reused after Close.
+// Source answers reads from one snapshot of a group's store (a view), one at a time. All forms of reads reach their keys
+// through it. It checks for obstacles: a shard that the group does not serve or has quarantined, and keys that a transaction
+// has locked. It can be reused after Close.
 type Source struct {
 	replica *Replica
 	view    *statestore.View

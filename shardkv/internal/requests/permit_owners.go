@@ -11,8 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/owners"
 )
 
-// No rule of a user covers the records of an owner; see package ownership. They belong to the user who has opened the
-// owner. A key joins an owner only if that user may write it, and so could also let it expire.
+// This file checks access to owners, which are leases whose keys are deleted when they end. ACL rules do not cover an
+// owner's hidden records (its lease and its list of keys): these belong to the user who has opened the owner. A key joins an
+// owner only if that user may write it, and so could also let it expire.
 
 // isOwnLease reports whether a stored name is the lease of one of the user's owners.
 func isOwnLease(user string, name []byte) bool {

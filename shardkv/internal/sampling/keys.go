@@ -15,6 +15,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
+// This file measures the keys that a sample of disk usage meets, and adds them to its tally. A large value is stored in
+// separate records, its pages. One pass finds such keys through their pages (ownerAt), and another counts the rest (keyAt).
+
 // readValueBytesMax is the size of the largest record that is read only to be counted. Larger ones are in separate
 // files, and their size is known without reading them.
 const readValueBytesMax = 4<<10 - 1

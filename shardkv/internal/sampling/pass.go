@@ -26,7 +26,9 @@ const (
 // blockAmount is about the most that one part holds of small keys.
 var blockAmount = tally.Amount{Keys: 256, Bytes: 16 << 10}
 
-// pass counts one kind of keys of a group.
+// pass measures the space that one kind of a group's keys take: the large values, which are stored in pages, or all others.
+// It reads in order until its budget is spent, and estimates the rest from draws, which read random parts of about one
+// block. A class is a Redis database, or all virtual etcds. A copy is a shard as the group stores it.
 type pass struct {
 	*group
 	selection selection

@@ -39,7 +39,9 @@ type Options struct {
 	Random *rand.Rand
 }
 
-// Sample answers a request. If ctx ends, it returns the groups that it has finished, and a problem for each of the others.
+// Sample estimates which key prefixes, keys and shards take the space in the requested groups. It counts exactly within a
+// budget of reads and time, and extrapolates the rest from random reads (draws). If ctx ends, it returns the groups that it
+// has finished, and a problem for each of the others.
 func Sample(ctx context.Context, o Options, r *flotillav1.SampleUsageRequest) *flotillav1.UsageSample {
 	q := r.GetQuery()
 	if q == nil {
