@@ -21,7 +21,8 @@ import (
 // forecastWaitMax limits how long a call waits for a forecast. It is shorter than forwardTimeout.
 const forecastWaitMax = time.Second
 
-// CopiesServer implements the Copies service, which shows the queue of copies.
+// CopiesServer implements the Copies service, which shows operators the cluster's data transfers. A copy is the move of a
+// shard or the creation of a replica. It is running, waiting in the planner's queue, or forecast by a dry run.
 type CopiesServer struct {
 	flotillav1.UnimplementedCopiesServer
 	c *Controller
@@ -38,7 +39,7 @@ type publishedTurn struct {
 	reports   []*flotillav1.NodeReport
 	forecasts *forecaster
 	setbacks  planner.Setbacks
-	// outlook returns the outlook of the field state. It is computed once, and only on demand.
+	// outlook returns the work that is left in that state, and what blocks it. It is computed once, and only on demand.
 	outlook func() planner.Outlook
 }
 
@@ -95,8 +96,8 @@ func (server *CopiesServer) list(ctx context.Context, r *flotillav1.ListCopiesRe
 	return list.response, nil
 }
 
-// confirm returns the outlook with new reports, and the state that it is of. The reconciler's reports can be several
-// seconds old, so they may miss the end of an import, or a node that has just stopped.
+// confirm recomputes the remaining work from fresh node reports, and also returns the state that it used. The reconciler's
+// reports can be several seconds old, so they may miss the end of an import, or a node that has just stopped.
 func (server *CopiesServer) confirm(ctx context.Context, s *topology.State, turn *publishedTurn) (planner.Outlook, *topology.State, error) {
 	reports := receivedReports(server.c.collect(ctx, s.Map(), new(flotillav1.GetNodeReportRequest)))
 	s, err := server.c.latestState(ctx)

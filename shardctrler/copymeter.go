@@ -64,8 +64,9 @@ type copyHistory struct {
 	abandonedAt, advancedAt time.Time
 }
 
-// copyMeter measures the total progress of copies of shards and replicas. A copy is open while it is running or
-// expected. The idle time is the time since the last progress. The meter resets when no copy is left. It does no I/O.
+// copyMeter turns the byte counts that nodes report into the overall progress that operators see: bytes done and left, rate,
+// and idle time, which is the time since the last progress. A copy is the move of a shard or the creation of a replica. It
+// is open while it is running or expected. The meter resets when no copy is left. It does no I/O.
 //
 // Bytes that a copy receives again after a failure do not count as done. The first retry still resets the idle time,
 // because a rolling restart can cause one. Later retries do not, so a copy that keeps failing is reported as stalled.

@@ -12,9 +12,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// earlierUsers are the users that a node knew before a recovery of the config group. They may be newer than the recovered
-// ones, so the node sends them with its registration. Until that is answered, it checks its clients by them whatever its
-// maps say, and leaves them on its disk. The rest of each map takes effect at once, so nothing else waits for the answer.
+// earlierUsers are the user accounts that a node had stored before the config group (the cluster's metadata group) was
+// recovered from a single replica. That replica may have missed changes, such as a revoked password, so the node sends its
+// accounts to the leader when it registers. Until the leader answers, the node checks clients against these accounts instead
+// of those in new shard maps, and keeps them on its disk. The rest of each map takes effect at once.
 type earlierUsers struct {
 	// access is nil unless this is the node's first start after a recovery. It is never modified.
 	access *shardmap.Access

@@ -21,7 +21,8 @@ const (
 	replicaViewsMax = 8
 )
 
-// views holds the read-only views of their state that replicas keep at checkpoints.
+// views holds the read-only snapshots (views) that this host's replicas keep of their state at checkpoints. A checkpoint is
+// a log entry at which all replicas of a group open a view, so that they can be compared and repaired at the same index.
 type views struct {
 	// unclosed counts the views that are being opened or are not closed yet.
 	unclosed sync.WaitGroup

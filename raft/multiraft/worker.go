@@ -12,8 +12,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
 
-// worker owns the Raft cores of its groups. Only its own goroutine may call its methods, except for run, requestStop
-// and changeApplied. Other goroutines send it work through its inbox, or with the function ask.
+// worker is an event loop that owns the Raft cores of some of the host's groups. In each iteration, a turn, it feeds them
+// their input, and batches their messages and log writes. Only its own goroutine may call its methods, except for run,
+// requestStop and changeApplied. Other goroutines send it work through its inbox, or with the function ask.
 type worker struct {
 	h        *Host
 	inbox    *inbox

@@ -11,6 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
+// This file decides which other processes a host talks to. It admits one after a handshake, the greeting, has shown that the
+// two data directories belong to the same cluster. A boot number identifies a process, and grows with each start of a node.
+
 // startWait is how long a starting host waits for nodes that do not answer. That includes nodes that refuse the
 // connection, because they may be starting too.
 const startWait = time.Second

@@ -9,6 +9,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
+// This file stops replicas from serving (fences them) after their group was deleted, or recovered from another replica, the
+// survivor. Each such event is a decision, which all nodes store in a file, the ledger. A recovery excludes all replica IDs
+// below its floor, except the survivor's.
+
 var (
 	errSplit = errors.New("the group was recovered at two nodes that did not know of each other: " +
 		"recover it again at the node whose data you want to keep")

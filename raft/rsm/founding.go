@@ -14,12 +14,13 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
 
+// All nodes must open a group with the same founders, its initial members. This file detects lists that differ, by asking
+// the other nodes, and lets a program correct a wrong list as long as the replica was never used.
+
 const (
-	// founderMismatchText marks the response of a node that has a different list of founders, the nodes with which the
-	// group began. There is no status code for that, so the text must not change.
+	// founderMismatchText marks the response of a node with other founders. It has no status code, so it must not change.
 	founderMismatchText = "has opened the group with other founders"
-	// inquiryPause is the minimum interval between inquiries, in which a group compares its founders with those of
-	// other nodes.
+	// inquiryPause is the minimum interval between inquiries, which compare a group's founders with those at other nodes.
 	inquiryPause = 500 * time.Millisecond
 	// inquiryPoll is how often an inquiry checks whether a node has finished connecting.
 	inquiryPoll = 10 * time.Millisecond

@@ -14,13 +14,13 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
 
-// decidedMark is appended to the stamp in logstore.Identity.LastNodes once the directory has a decision (a recovery or
-// a deletion). Release 0.4.0 would ignore decisions, and let fenced replicas serve. It refuses a directory in which
-// that field is longer than a stamp.
+// decidedMark is appended to the stamp in logstore.Identity.LastNodes once the directory has a decision (a recovery or a
+// deletion of a group). A build that would ignore decisions, and let excluded replicas serve, refuses the longer field.
 const decidedMark = "decided"
 
-// identity keeps a host's roster (its list of known nodes) in the log store, so that the roster is lost or copied
-// together with the votes.
+// identity detects a node that runs on the wrong data directory, or on an older copy of it, and so has forgotten its votes.
+// It keeps the roster, the list of known nodes with their directory IDs, in the log store together with the votes. The
+// directory also issues stamps: increasing numbers that other nodes remember, and that expose an older copy.
 type identity struct {
 	log *logstore.Store
 
@@ -118,7 +118,7 @@ func (i *identity) saveLocked() error {
 	return i.saveWith(id)
 }
 
-// markDecided durably makes release 0.4.0 refuse the directory.
+// markDecided durably adds decidedMark to the directory.
 func (i *identity) markDecided() error {
 	i.mu.Lock()
 	defer i.mu.Unlock()

@@ -12,7 +12,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// inspectWait limits how long an inspection waits for a node. An inspection asks several nodes about their replicas of a group.
+// inspectWait limits how long an inspection waits for a node. An inspection asks all nodes about their replicas of a group,
+// so that Group.PlanRecovery can tell whether the majority is really lost, and which replica is the best one to continue
+// from.
 const inspectWait = 2 * time.Second
 
 // report describes a node's replica of a group. It is the JSON response to opInspect.

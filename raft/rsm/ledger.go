@@ -16,8 +16,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// The ledger is the file of all decisions, which record recoveries and deletions of groups. The package comment shows
-// its format.
+// The ledger is a node's permanent file of decisions. A decision records that a group was deleted, or recovered from a
+// single replica after losing its majority. Nodes forward decisions to each other, so that replicas which no longer get the
+// group's log still learn that they must stop serving. The package comment shows the format.
 const (
 	ledgerVersion = 1
 	decisionBytes = 32

@@ -16,8 +16,9 @@ const (
 	gapsMax = 64
 )
 
-// roster is what a directory knows about itself and the other nodes of its cluster; see the package comment. It is
-// stored and sent as JSON. Its methods do no I/O.
+// roster is a node's list of the known nodes of its cluster. Nodes compare rosters when they connect, to detect a data
+// directory that was replaced, or restored from an older copy. For the latter, each directory issues increasing numbers,
+// called stamps, which other nodes remember. A roster is stored and sent as JSON. Its methods do no I/O.
 type roster struct {
 	Self raft.NodeID
 	// Nodes includes Self.

@@ -46,7 +46,8 @@ func requestServiceDesc() *grpc.ServiceDesc {
 	}
 }
 
-// serveStream answers the requests of another node until the stream breaks.
+// serveStream answers the requests of another node until the stream breaks. Nodes use these requests to forward proposals
+// and membership changes to a group's leader, and to start or inspect each other's replicas.
 func (h *Host) serveStream(s grpc.ServerStream) error {
 	from, boot, err := h.admit(s.Context())
 	if err != nil {

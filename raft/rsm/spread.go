@@ -14,8 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// decisionsStream describes the stream on which a node sends its ledger, the list of all recoveries and deletions of
-// groups, to another node.
+// decisionsStream describes the gRPC stream on which a node sends another its decisions: the records of all recoveries and
+// deletions of groups. That is how a node that was down learns that its replica must no longer serve.
 func decisionsStream() grpc.StreamDesc {
 	return grpc.StreamDesc{
 		StreamName: "Decisions", ClientStreams: true, ServerStreams: true,

@@ -14,7 +14,7 @@ import (
 const (
 	// upkeepEvery is how often a host checks its replicas.
 	upkeepEvery = 2 * time.Second
-	// stampEvery is how often a host issues a stamp while it applies entries.
+	// stampEvery is how often a busy host issues a stamp, an increasing number that marks the age of its data directory.
 	stampEvery = 2 * time.Second
 	// upkeepWait is the timeout of maintenance requests.
 	upkeepWait = 500 * time.Millisecond
@@ -23,7 +23,8 @@ const (
 	extraWitnesses = 3
 )
 
-// upkeep periodically checks the replicas until the host ends. It does not wake healthy idle groups.
+// upkeep periodically checks the local replicas until the host ends. It deletes those that their groups have removed, and
+// asks for the leadership of groups that prefer this node. It does not wake healthy idle groups.
 func (h *Host) upkeep() {
 	ctx := h.lifetime.ctx
 	for tick.Sleep(ctx, upkeepEvery) == nil {

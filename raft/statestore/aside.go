@@ -29,10 +29,10 @@ const (
 	asideCheckEvery = 10 * time.Second
 )
 
-// SetAside moves the files of a store that is damaged as a whole out of the way, and returns their new directory. The
-// next Open finds an empty store in which all keys of all Options.Replicas are unreadable, so that each needs an
-// Install. The store deletes the old files once no replica is marked as damaged or unconfirmed. A replica that
-// is removed needs no copy, just as its removal would have deleted its keys from the old files.
+// SetAside lets a node whose Pebble store no longer opens start over, and get its data from other replicas. It moves the
+// damaged files out of the way, and returns their new directory. The next Open finds an empty store in which the keys of all
+// Options.Replicas are recorded as unreadable (as holes), so that each needs an Install of a snapshot. The store deletes the
+// old files once no replica is marked as damaged or unconfirmed. It does not wait for a replica that was removed.
 //
 // The store must be closed, and options.OnDamage must be set. SetAside prepares the store for feature level 5. After a
 // crash the store either still has its old files, or is set aside completely.

@@ -11,9 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/pebblefiles"
 )
 
-// Pebble frees the space of dead values by rewriting a blob file without them. Each table file lists the values that it
-// needs. After a range is cut out of a table, that list still includes the removed values. A rewrite would then free
-// nothing and be repeated forever, so the store compacts such tables first.
+// Large values are stored in blob files, and sstables only refer to them. Pebble frees the space of dead values by rewriting
+// a blob file with only the values that the tables list. After a range is cut out of a table (an excise), its list still
+// includes the removed values. A rewrite would free nothing and repeat forever, so the store compacts such tables first.
 
 const (
 	// garbagePause is the time from an excise or a failed rewrite to the next attempt.

@@ -9,8 +9,8 @@ const (
 	windowMax   = 4096
 )
 
-// bufferScan delivers a buffer's items in [lo, hi) to a scan, in windows. Both
-// bounds are without the replica's prefix.
+// bufferScan feeds an iterator with the keys in [lo, hi) that are still in a replica's write buffer, and not yet in Pebble.
+// It merges the buffer's two memtables, one window (a sorted batch) at a time. The bounds lack the replica's prefix.
 type bufferScan struct {
 	view   bufferView
 	lo, hi []byte

@@ -25,7 +25,8 @@ const runBytesMin = 256 << 10
 // outliersDivisor limits the keys that are cut off a run to a part of it; see outliersOf.
 const outliersDivisor = 8
 
-// ingester writes bulk data to Pebble as finished files.
+// ingester writes bulk data (commits with the hint Batch.Bulk) as finished sstables, which Pebble ingests. That bypasses
+// Pebble's memtable, and spares most of the data the compactions that would write it again.
 type ingester struct {
 	db      *pebble.DB
 	staging *staging

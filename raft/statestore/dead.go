@@ -27,9 +27,10 @@ const (
 	estimatesPerRound = 32
 )
 
-// deadCollector compacts the tables that consist largely of dead records. Pebble compacts only when levels grow, and
-// ignores the size of separated values, so a store with few new writes would keep them for ever. The collector works
-// from the files alone, and so continues after a restart. It runs no timer once nothing is left to do.
+// deadCollector frees disk space by compacting the sstables that consist largely of dead records: those that were deleted or
+// overwritten. Pebble compacts only when levels grow, and ignores the size of values in blob files, so a store with few new
+// writes would keep them for ever. The collector works from the files alone, and so continues after a restart. It runs no
+// timer once nothing is left to do.
 type deadCollector struct {
 	fs        vfs.FS
 	files     *pebblefiles.Files
@@ -138,7 +139,8 @@ func (c *deadCollector) estimate(tables []pebble.SSTableInfo, upperCount int, mu
 	return sum
 }
 
-// cutBytes returns the parts of files that were cut out. The cut tables of a file share them by their sizes.
+// cutBytes returns the bytes that were excised from files but still take space, shared among each file's virtual tables by
+// size.
 func (c *deadCollector) cutBytes(tables []pebble.SSTableInfo) deadBytes {
 	byFile := make(map[uint64][]pebble.SSTableInfo)
 	for _, t := range tables {

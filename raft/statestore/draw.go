@@ -12,12 +12,14 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
-// Draws divide a span where SampleKeys does, but choose the parts at random. That costs some precision. In return, the
-// caller can stop after any draw, and learns the error from how much the draws differ.
+// This file samples a key range at random, so that a caller can estimate the number and size of its keys without a full
+// scan. A draw is one random pick of small sub-ranges, the parts. Unlike with SampleKeys, whose parts are evenly spaced, the
+// caller can stop after any draw, and learns the error from how much the draws differ. Separated values are those in blob
+// files.
 
 const (
-	// indexedBytesPerKey says how large a span may be to be divided into blocks as a whole, for each key that the caller
-	// means to read. In a larger span, each draw first chooses a region, and reads the indexes of that region only.
+	// indexedBytesPerKey, times the number of keys that the caller will read, is the largest span whose block indexes are
+	// all read. In a larger span, each draw first chooses a region, and reads the indexes of that region only.
 	indexedBytesPerKey = 2 << 10
 	// partsPerRegion is how many parts such a draw takes, so that reading the indexes pays.
 	partsPerRegion = 8
@@ -115,9 +117,9 @@ func (d *Drawer) Draw(visit func(lo, hi []byte) error) error {
 	return nil
 }
 
-// Weight returns the weight of something that takes the range [lo, hi), and overlaps the part that Draw is visiting.
-// Multiply the size of each such thing by its weight, and add up over a draw. The expected result is the size of all
-// things, however many parts one of them overlaps.
+// Weight returns the inverse sampling probability of an item that covers [lo, hi) and overlaps the part that Draw is
+// visiting. Sum size times weight over the items of a draw. The expected result is the total size of all items, however many
+// parts one of them overlaps.
 func (d *Drawer) Weight(lo, hi []byte) float64 {
 	lo, hi = d.view.replica.bounds(lo, hi)
 	if span.Less(lo, d.parts.whole.Lo) {

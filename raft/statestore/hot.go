@@ -20,9 +20,9 @@ const (
 	hotKeyBytes = 128
 )
 
-// hotTable caches the keys that were recently read from Pebble or drained to it, for all
-// replicas of a store. It also caches the absence of keys. Pebble has all of its data, so
-// any entry may be evicted.
+// hotTable is a key-value cache in front of Pebble, for all replicas of a store. It holds the keys that were recently read
+// from Pebble, or written to it from a replica's write buffer (a drain). It also caches the absence of keys. Pebble has all
+// of its data, so any entry may be evicted.
 //
 // Drained keys are cached because written keys are often read soon, for example the head of
 // a queue.

@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
-// modelDamage is the damage of a Model. The model's lock guards all fields except the
+// modelDamage simulates disk corruption in a Model, the in-memory store for tests. A test makes key ranges unreadable, and
+// the first read of one marks its replica as damaged, as in the real store. The model's lock guards all fields except the
 // marks.
 type modelDamage struct {
 	// spans holds all damage. The field located holds the part of it that reads have found.

@@ -22,8 +22,9 @@ import (
 // arguments are the group ID and the replica ID.
 const markName = "DAMAGED-%d-%d"
 
-// containment is the state that lets a store keep running with damaged tables. It records which keys are unreadable,
-// and marks their replicas. Repairs are the job of repairer.
+// containment is the state that lets a store keep running with corrupt files. It records which key ranges (spans) are
+// unreadable, and marks their replicas. A mark is an empty file that flags a replica as damaged until it is repaired. The
+// store's owner is told of each mark, and fetches the data from other replicas. Local repairs are the job of repairer.
 type containment struct {
 	fs    vfs.FS
 	life  *lifetime

@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
-// errHole is the result of a read that may have missed a key, because the key's range is a hole: damage was cut out of
-// it.
+// errHole is the result of a read that may have missed a key. A hole is a key range from which corrupt data was removed, and
+// which has not been repaired yet. Pebble would report its lost keys as absent, so the reads in this file check for holes.
 var errHole = pebblefiles.AsDamage(errors.New("this range was damaged, and has not been repaired yet"))
 
 // openWithHoles calls the function open to get a view of Pebble, and also returns the holes in that view. A hole is

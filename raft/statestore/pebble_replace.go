@@ -16,7 +16,9 @@ import (
 // The method widen gives up after it has found further damage at the ends of a span widenTriesMax times.
 const widenTriesMax = 32
 
-// exciser cuts spans out of Pebble and ingests their new content. It loses no readable record next to such a span.
+// exciser replaces a key range (a span) in Pebble, to install a snapshot, patch a range or destroy a replica. It uses
+// Pebble's excise, which cuts the range out of the sstables without rewriting them. That works only between readable blocks,
+// so near corruption it cuts out a wider range, and first copies (salvages) the readable records of the extra part.
 type exciser struct {
 	db      *pebble.DB
 	files   *pebblefiles.Files

@@ -22,7 +22,8 @@ const (
 	cutDepth = 32
 )
 
-// report describes how Pebble has encountered damage in a file.
+// report says that Pebble has hit corruption in a file. Pebble's callbacks must not block, so they only queue a report.
+// locateLoop then finds the unreadable keys, and cuts them out of the file if they block compactions for too long.
 type report struct {
 	// isNew is true if a block has failed that was not yet known to be damaged.
 	isNew bool
@@ -121,7 +122,8 @@ func (r *repairer) cutIfUrgent(file uint64) error {
 	return r.cutFile(file)
 }
 
-// cutFile turns the damage of a file into holes, so that compactions work again. The caller holds repairLock.
+// cutFile excises the damaged ranges of a file and records them as lost (as holes), so that compactions work again. The
+// caller holds repairLock.
 func (r *repairer) cutFile(file uint64) error {
 	for {
 		damaged := r.damage.damageMap.Load().files[file].Spans

@@ -22,10 +22,10 @@ const (
 	keptDir = "kept"
 )
 
-// salvage copies the readable records out of spans that are about to be excised. A key is readable if an
-// intact table has a newer version of it than the damaged table could have. An older version is readable
-// too, if the damaged table's Bloom filter proves that this table does not have the key. All data must be
-// in tables, and nothing may write to Pebble.
+// salvage saves the readable records of a corrupt key range before the store removes that range from Pebble (excises it). It
+// copies them to new files, and reports the ranges in which keys may be lost as holes. A key is readable if an intact table
+// has a newer version of it than the damaged table could have, or if the damaged table's Bloom filter rules the key out. All
+// data must be in tables, and nothing may write to Pebble.
 type salvage struct {
 	db     *pebble.DB
 	files  *pebblefiles.Files

@@ -11,10 +11,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
-// Sizes on disk say little about the number of keys. Only the last level is compressed, the others hold deleted and
-// overwritten keys, and the newest keys are in no file. So a sample takes from the files only where to divide a span:
-// at the ends of their blocks. It counts the keys of some evenly spaced parts in a view, and weights each part with the
-// inverse of its chance to be chosen. Compactions change the parts, but not the expected result.
+// This file estimates the number of keys in a range from a sample. Sizes on disk would be a poor guide: only the last level
+// is compressed, the others hold deleted and overwritten keys, and the newest keys are in no file. So the files only divide
+// the range into parts, at the ends of their blocks. The sample counts the live keys of some evenly spaced parts, and
+// weights each part with the inverse of its chance to be chosen. Compactions change the parts, but not the expected result.
 
 const (
 	// A sample reads one part for each two blocks that it may read, within these limits.

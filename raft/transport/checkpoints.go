@@ -6,7 +6,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Checkpoints gives access to the replicas of one node, as they were at an index of their log.
+// Checkpoints lets other nodes read the replicas of one node, to compare and repair them. A checkpoint is a log entry at
+// which each replica of a group keeps a read-only view of its state. So all can be read at the same index, piece by piece.
 type Checkpoints interface {
 	// TakeCheckpoint appends a checkpoint entry to the log of a group that the
 	// node leads, and returns its index. It does not wait for the commit. The

@@ -14,6 +14,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/internal/detour"
 )
 
+// Large log entries travel on a second connection, the detour, so that they do not delay other groups. The main stream
+// carries a numbered placeholder for each such message, its stub. This file merges the two streams again at the receiver.
+
 var (
 	errDetourSilent = status.Error(codes.Aborted, "nothing arrives on the connection for large entries")
 	errDetourBehind = status.Error(codes.Aborted, "too many messages wait for the connection for large entries")

@@ -23,8 +23,9 @@ const (
 	detourPause           = 2 * time.Second
 )
 
-// detourSender sends the large entries of one main stream, on a connection that it opens for the first of them. If it
-// fails, it ends the main stream too, so that the peer stops waiting for them.
+// detourSender sends large log entries on a second connection, the detour, so that they do not delay the pings and the other
+// groups on the main stream. The main stream carries a numbered placeholder for each such message, its stub. The detour
+// opens for its first message. If it fails, it ends the main stream too, so that the peer stops waiting.
 type detourSender struct {
 	main *batchStream
 	pair uint64

@@ -56,7 +56,8 @@ func (s *batchStream) send(ms []raft.Message, stub uint64) error {
 	return nil
 }
 
-// messageSender sends the queue of a peer on one main stream, and passes large entries to its detour.
+// messageSender sends the queued Raft messages of a peer on one gRPC stream, the main stream. Messages with large entries go
+// to a second connection, the detour, and leave only a placeholder, their stub, on the main stream.
 type messageSender struct {
 	*batchStream
 	// sentLevel is the feature level that this node required when the stream began.

@@ -8,9 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// pingPolicy decides which peers this node pings. It also holds
-// the list of serving nodes that the cluster's watcher sends. That list
-// covers the peers that this node does not ping; see WatchAll.
+// pingPolicy decides which peers this node pings. A large cluster cannot afford pings between all nodes, so a node pings its
+// partners, the nodes with which it shares a group. One node, the watcher, pings all others, and sends them the list of
+// nodes that serve clients. That list covers the peers that this node does not ping; see WatchAll.
 type pingPolicy struct {
 	// mu guards the fields below. It is acquired before peer.mu.
 	mu sync.Mutex

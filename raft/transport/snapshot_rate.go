@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/flow/copyrate"
 )
 
-// burstTime limits what idle snapshots save up to the bytes of this time.
+// burstTime is the size of the rate limiter's burst: after an idle period, this much time's worth of bytes may go at once.
 const burstTime = 100 * time.Millisecond
 
 // snapshotRate limits the bytes per second of all snapshots that a node sends.
@@ -38,8 +38,8 @@ func (r *snapshotRate) set(bytesPerSecond int) {
 	}
 }
 
-// clampPiece limits the size of a piece of records to what the rate allows in a second, so that its call does not time out
-// after the rate was lowered.
+// clampPiece limits a read of a checkpoint, which shares the rate, to one second's worth of bytes. Otherwise the call could
+// time out after the rate was lowered.
 func (r *snapshotRate) clampPiece(bytes int64) int64 {
 	const bytesMin = 512 << 10
 	r.mu.Lock()

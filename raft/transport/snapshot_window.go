@@ -10,8 +10,7 @@ import (
 )
 
 const (
-	// A window that follows its link always has room for windowChunksMin chunks. windowChunksMax bounds it if they are
-	// tiny or empty.
+	// An adaptive window always has room for windowChunksMin chunks. windowChunksMax bounds it if they are tiny or empty.
 	windowChunksMin = 4
 	windowChunksMax = 256
 	// windowRoundTrips is how many round trips' worth of bytes a window holds. One would only keep the present rate. With
@@ -21,9 +20,9 @@ const (
 	windowsShare = 4
 )
 
-// snapshotWindow holds the unacknowledged chunks of a transfer, and decides how many there may be. It follows the rate
-// of the acknowledgements. So it shrinks for a narrow link or a slow receiver, and little is on the way if the snapshot
-// is held. It never reads a clock.
+// snapshotWindow is the send window of one snapshot transfer. It keeps the unacknowledged chunks, so that they can be sent
+// again, and sizes itself from the rate of the acknowledgements. So it shrinks for a narrow link or a slow receiver, and
+// little is in flight if the transfer is paused. It never reads a clock.
 type snapshotWindow struct {
 	limits *Limits
 	// allBytes is the sum of the field bytes in all windows of the node.

@@ -23,7 +23,8 @@ const (
 // unlimitedRoom is the room on a disk whose size is not known.
 const unlimitedRoom = 1 << 60
 
-// space is the planner's accounting of a disk, in bytes.
+// space is the planner's accounting of one node's disk, in bytes. The planner uses it to decide whether a copy (a new
+// replica, or a shard that moves there) fits. CheckRoom uses it to refuse an operator's command that would overfill disks.
 type space struct {
 	// capacity is the size of the disk, or less if other programs use most of it. It is 0 if unknown.
 	capacity int64

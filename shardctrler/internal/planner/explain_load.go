@@ -8,6 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
+// This file writes the sentences of an Explanation that tell an operator what the planner does about CPU load. A bottleneck
+// is a node or group near its CPU limit. A relief takes work off it, by moving leaderships or shards elsewhere.
+
 // addGroupRelief says what the planner does about the load of a data group and of its leader, or why it does nothing.
 func (x *Explanation) addGroupRelief(p *planner, id raft.GroupID) {
 	if id == raft.ConfigGroup {
@@ -27,6 +30,7 @@ func (x *Explanation) addNodeRelief(p *planner, id raft.NodeID) {
 	}
 }
 
+// reliefText describes the state of b. Over is how long it has been near its limit, and Rest is its remaining cool-down.
 func (p *planner) reliefText(b bottleneck) string {
 	switch {
 	case b.Over == 0 && b.Rest > 0:

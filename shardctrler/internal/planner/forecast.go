@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// dryRun is a simulated cluster in which every operation completes at once.
+// dryRun is a simulated cluster in which every operation completes at once. Predict runs the planner against it in a loop
+// (observe, plan, carryOut), to show operators which shards and replicas would move. The real cluster is not touched.
 type dryRun struct {
 	state *topology.State
 	index raft.Index

@@ -9,8 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file compares the cluster with what was ordered. It must not use the rules of the planner, because [StallWatch]
-// relies on it to notice their faults.
+// This file lists the cluster's unmet goals: the differences between its actual and its desired state, such as a shard that
+// is not in its assigned group yet. [StallWatch] warns if a goal makes no progress. It is meant to catch bugs in the
+// planner, so this file must not use the planner's rules.
 
 // GoalKind says what a goal is about. Nodes exchange the values, so they must not change.
 type GoalKind uint8
@@ -62,7 +63,7 @@ type Goal struct {
 	work string
 	// distance counts the steps that are left. It is 0 if a group only has a learner.
 	distance uint64
-	// position changes with each step: it identifies the voters of the group, or the group that serves the shard.
+	// position changes whenever the goal advances. It is a hash of the voters, or the ID of the group that serves the shard.
 	position uint64
 }
 

@@ -9,8 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// layout is an index of the replicas, shards and bytes of each node and each group. It is built once for each plan, in
-// time that is linear in the size of the cluster. The planner then updates it with each operation that it plans.
+// layout is an index of the replicas, shards and bytes of each node and each group, from which the planner decides where
+// data goes. It is built once for each plan, in linear time, and then updated with each operation that is planned. A weight
+// is a relative size: a shard of the usual size weighs 1, and so does a replica of a group of the usual size.
 type layout struct {
 	sizes  sizes
 	nodes  map[raft.NodeID]*nodeUse

@@ -12,8 +12,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file tells whether the planner has anything left to do. An empty plan does not prove that it has not: the planner
-// may lack a report, or wait for one of its timers. The result is only shown, and no decision depends on it.
+// This file tells operators whether the cluster is balanced, and if not, what the planner is waiting for. An empty plan does
+// not prove balance: the planner may lack a report, or wait for one of its timers. A copy is the move of a shard or the
+// creation of a replica. The result is only shown, and no decision depends on it.
 
 // ObstacleKind says what it takes for an obstacle to end.
 type ObstacleKind uint8
@@ -59,7 +60,8 @@ func (o Outlook) Has(kind ObstacleKind) bool {
 // LookAhead returns the outlook of a cluster. It makes a few plans, but only if no work is under way.
 func LookAhead(s *topology.State, o topology.Observed) Outlook { return Setbacks{}.LookAhead(s, o) }
 
-// Setbacks is what has gone wrong with earlier plans. The queue does not know it, and takes these copies for running.
+// Setbacks lists the planned work that has been refused or has stalled. Queue does not know of it, and reports it as
+// running.
 type Setbacks struct {
 	// Refused has the groups whose operations the log refuses.
 	Refused map[raft.GroupID]bool
@@ -275,8 +277,8 @@ func (l *outlookBuilder) checkReplicaCounts() {
 	}
 }
 
-// future is a copy of the planner's inputs, in which its waits can be ended. Each method ends one wait. It returns the
-// obstacle that the wait is if it holds up work, and whether the inputs have changed.
+// future is a clone of the planner's inputs that can be fast-forwarded. Each method pretends that one wait is over. It
+// returns the obstacle to report if the planner then finds work, and whether the inputs have changed.
 type future struct {
 	state    topology.State
 	observed topology.Observed
@@ -359,7 +361,7 @@ func (f *future) endLoadWait() (Obstacle, bool) {
 	return Obstacle{ObstacleBusy, "load-wait", text}, left > 0
 }
 
-// endRest lets the present loads last until the nodes and groups that are no longer hot take work again.
+// endRest skips the cool-down in which nodes and groups that were recently overloaded get no work back.
 func (f *future) endRest() (Obstacle, bool) {
 	left := f.observed.Strains.LongestRest()
 	topology.TrackLoads(&f.state, &f.observed, f.observed, left)
@@ -367,7 +369,7 @@ func (f *future) endRest() (Obstacle, bool) {
 	return Obstacle{ObstacleBusy, "load-wait", text}, left > 0
 }
 
-// endPayback lets the present loads last long enough for any move.
+// endPayback pretends that the present loads have lasted long enough to justify the cost of moving any shard.
 func (f *future) endPayback() (Obstacle, bool) {
 	topology.TrackLoads(&f.state, &f.observed, f.observed, paybackMax)
 	return Obstacle{ObstacleBusy, "load-wait", "the planner waits until a high load has lasted long enough to pay for a move"}, true

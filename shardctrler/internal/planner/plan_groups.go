@@ -53,8 +53,8 @@ func firstOwners(shards, n int) []uint64 {
 	return owners
 }
 
-// planBirths tells new groups which shards they start with. The first groups get their shards of config 1, and all
-// others start empty.
+// planBirths plans a Birth for each new group: the operation that tells it which shards it starts with. The cluster's first
+// groups get their shards from the first assignment (config 1), and all others start empty.
 func (p *planner) planBirths() {
 	inFlight := 0
 	for _, o := range p.state.Operations {

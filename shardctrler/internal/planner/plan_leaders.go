@@ -9,8 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// planLeaderTransfers transfers leadership to the preferred nodes, and away from nodes that are slow, on probation or
-// in maintenance.
+// planLeaderTransfers transfers each group's leadership to its preferred leader, the node that planPreferredLeaders or an
+// operator has chosen. While that node is slow or restarting, a temporary stand-in leads. Leadership also moves away from
+// nodes that are slow, in maintenance, or on probation (they have failed recently).
 func (p *planner) planLeaderTransfers() {
 	inFlight := 0
 	for _, o := range p.state.Operations {

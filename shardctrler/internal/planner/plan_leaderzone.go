@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Each group keeps a replica in the zone of the setting leader-zone, because only a replica
-// there can lead there. New replicas get there through zoning.crowding. This file moves the replicas of existing groups.
+// The setting leader-zone names the zone in which groups should have their leaders, so each group needs a replica there.
+// This file moves one there for existing groups. New replicas get there through zoning.crowding, which ranks the zones.
 
 // leaderZoneBonus makes the leader-zone the least crowded place for a group that has no other replica there. It is less
 // than any real difference in crowding, so it never makes a group less safe.

@@ -11,7 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file decides when load moves shards. Design decision 73 in docs/decisions has the reasons.
+// This file moves shards away from nodes and groups that are hot, which means near their CPU limit for some time. Such a set
+// of moves is a relief. It is planned only once the overload has lasted long enough to justify copying the data. Afterwards
+// the planner records the measured effect. Design decision 73 in docs/decisions has the reasons.
 
 // reasonsMax limits how many nodes and groups a reason explains.
 const reasonsMax = 4
@@ -50,7 +52,7 @@ func (p *planner) noteEffect(config topology.Config) {
 		config.Num, e.Group, e.Weight, note.Has, note.Others)
 }
 
-// bottleneck is a node or a group that may need relief.
+// bottleneck is a node or a group that may be overloaded. Budget is its CPU use and limit, and Strain its recent history.
 type bottleneck struct {
 	subject string
 	topology.Strain
@@ -69,7 +71,7 @@ func (g *groupLoad) bottleneck() bottleneck {
 	return bottleneck{topology.SubjectGroup(g.ID), g.Strain, &g.Budget, 0, []*groupLoad{g}}
 }
 
-// share returns what some work in a group takes at the bottleneck.
+// share returns how much of the bottleneck's CPU time the work w takes if group g does it.
 func (b bottleneck) share(w topology.ReplicaWork, g *groupLoad) int64 {
 	switch {
 	case b.node != 0:
@@ -144,8 +146,8 @@ func (p *planner) relieveByShards() {
 	}
 }
 
-// expectShards adds the work of the shards that are on their way to the model, until the returned function is called.
-// Otherwise one relief after another could fill the same room.
+// expectShards adds the work of the shards that are on their way to the load model, until the returned function is called.
+// Otherwise successive plans could all count on the same spare CPU.
 func (p *planner) expectShards() (takeBack func()) {
 	if len(p.routes) == 0 {
 		return func() {}
@@ -192,7 +194,7 @@ func (p *planner) reassignOf(moves []reliefMove) topology.Reassign {
 
 func percentText(fraction float64) string { return fmt.Sprintf("%.0f %%", 100*max(0, fraction)) }
 
-// limitWork keeps the shardBalancer from undoing a relief, and from making one necessary.
+// limitWork keeps balancing by size from overloading a group or a node, and from giving work back to one that was hot.
 func (p *planner) limitWork(d *shardBalancer) {
 	m, works := p.loads, p.shardWorks()
 	isResting := func(g *groupLoad) bool { return g.Rest > 0 || m.node(g.Leader).Rest > 0 }

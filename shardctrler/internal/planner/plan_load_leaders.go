@@ -7,15 +7,16 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// This file decides how load moves leaders. That copies nothing, so it comes before any move of a
-// shard, and does not wait for running copies.
+// This file moves leaderships away from nodes that are hot, which means near their CPU limit for some time. That copies no
+// data, so it is tried before any shard moves, and does not wait for running copies. The load model predicts the effect. A
+// node may use more CPU than the model explains; the part of that excess that may follow a leadership is its hidden time.
 
 const (
 	// leaderGainMin is the utilization that a hot node must shed for its leaders to move.
 	leaderGainMin = 0.05
 	// negligible is the utilization below which it does not matter where a group is led.
 	negligible = 0.002
-	// chainsMax limits the pairs of changes that one search tries. Nodes with many groups need none, because each is small.
+	// chainsMax limits the pairs of leader changes that one search tries. With many groups per node, single changes suffice.
 	chainsMax = 1_000
 )
 
@@ -132,8 +133,8 @@ func (p *planner) handOvers(n *nodeLoad) (all []handOver) {
 	return all
 }
 
-// peakAfter returns the highest utilization of a step's nodes after it, and whether the other nodes than the first have room.
-// A node that was hot has none, or a group whose clients saturate any leader would go round and round.
+// peakAfter returns the highest utilization that the nodes of a step would have after it, and whether those that gain a
+// leadership have room. A recently hot node has none: otherwise a group that saturates any leader would circulate forever.
 func (m *loadModel) peakAfter(step []handOver) (peak float64, fits bool) {
 	m.handOver(step...)
 	defer m.takeBack(step...)
@@ -163,14 +164,14 @@ func (m *loadModel) takeBack(changes ...handOver) {
 	}
 }
 
-// heedLoads keeps a balancer from overloading a node, and from undoing a relief. The groups must be those of the balancer.
+// heedLoads keeps lb from overloading a node, or giving work back to one that was hot. The groups must be those of lb.
 func (p *planner) heedLoads(lb *leaderBalancer, groups []topology.Group) {
 	lb.mayPass = func(i int, to raft.NodeID) bool { return p.loads.mayLead(p.loads.group(groups[i].ID), to) }
 	lb.onPass = func(i int, to raft.NodeID) { p.loads.moveLeader(p.loads.group(groups[i].ID), to) }
 }
 
-// mayLead reports whether a node has room for the leadership of a group, with all its hidden time. Between two nodes that
-// stay hot, numbers decide.
+// mayLead reports whether a node has the CPU to lead a group, including the group's hidden time. If the old and the new
+// leader both stay hot, it returns true, so that only their counts of led groups matter.
 func (m *loadModel) mayLead(g *groupLoad, to raft.NodeID) bool {
 	giver, taker := m.node(g.Leader), m.node(to)
 	work := topology.Budget{Used: g.Work.OfLeading() + g.hidden, Limit: taker.Limit}

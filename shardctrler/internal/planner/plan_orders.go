@@ -8,9 +8,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// This file carries out what operators have decided about the replicas of a group; see Placement.
+// This file carries out an operator's order to move a replica: a learner is added on the target node, and replaces the old
+// voter once it has caught up. The order leaves a pin in the group's topology.Placement, which keeps balancing from undoing
+// the move. The file also removes the learners of orders that were taken back.
 
-// replicaSet holds the members of a group by what becomes of them.
+// replicaSet holds the members of a group, classified by whether they can stay.
 type replicaSet struct {
 	group    topology.Group
 	observed topology.ObservedGroup

@@ -9,8 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file has the planner's rules for nodes on probation. Such a node is the last choice, but is not ruled out,
-// because an unreliable replica or leader is better than none.
+// This file has the planner's rules for nodes on probation: nodes that have recently crashed or failed several times, or
+// once severely. All other nodes are trusted. A node on probation is the last choice for replicas and leaders, but is not
+// ruled out, because an unreliable replica or leader is better than none.
 
 func (view *clusterView) isTrusted(id raft.NodeID) bool { return view.state.IsTrusted(id) }
 

@@ -12,14 +12,16 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file decides how many groups there are. Design decision 28 in docs/decisions has the reasons for the numbers.
+// This file decides how many Raft groups the cluster should have for its nodes, cores and data, and adds or removes groups
+// to match. That moves shards, so a number near the ideal is kept. Design decision 28 in docs/decisions explains the
+// numbers.
 
 const (
-	// coresPerGroup is how many cores one group can keep busy on the node of its leader. More groups would only divide
-	// the requests among more frames.
+	// coresPerGroup is how many cores one group can keep busy on the node of its leader. More groups would only split the
+	// requests into smaller batches.
 	coresPerGroup = 8
-	// coresPerGroupMin is the fewest cores for each group that an existing cluster may keep. Stored clusters of releases up to
-	// 0.5.0 have that many groups, and merging them would move most of their data.
+	// coresPerGroupMin is the fewest cores for each group that an existing cluster may keep. Merging the groups of such a
+	// cluster would move most of its data.
 	coresPerGroupMin = 2
 	// bytesPerGroup is the intended size of a group. It is small enough that a replica is copied within minutes.
 	bytesPerGroup = 16 << 30
@@ -132,8 +134,8 @@ func (d demand) wantedGroups(current, initial int) int {
 	return best
 }
 
-// bestGroups returns the number of groups that fits the demand. A new number is a multiple of the number of nodes, so
-// that all nodes lead equally many groups.
+// bestGroups returns the number of groups that fits the demand. It keeps the current number if that is near the ideal and
+// all nodes can lead about equally many groups. A new number is a multiple of the number of nodes, for the same purpose.
 func (d demand) bestGroups(current, initial int) int {
 	isNearIdeal := func(perNode float64) bool {
 		return perNode*groupsTolerance >= d.idealPerNode() && perNode <= groupsTolerance*d.idealPerNode()

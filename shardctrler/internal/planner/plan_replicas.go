@@ -121,7 +121,9 @@ func (view *clusterView) keepsReplicas(id raft.NodeID) bool {
 	return true
 }
 
-// planGroupReplicas plans the next step of a group, if it needs one.
+// planGroupReplicas plans the next membership change of a group, if it needs one. In order of precedence, it follows an
+// operator's order, replaces missing voters, removes surplus voters, swaps a learner for a voter, and drops unneeded
+// members. A healthy data group that needs none of these becomes a candidate for balancing.
 func (p *planner) planGroupReplicas(g topology.Group) {
 	observed, known := p.observedGroup(g.ID)
 	if !known || observed.Joint || observed.Epoch != g.Epoch || p.pending[g.ID] || !g.Born {

@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
+// This file reads Pebble's blob files, which hold large values, directly and with checksums, to find and locate corruption.
 // A blob file has blocks of values, an index block and a footer. The footer begins with the checksum of its other bytes.
 const (
 	blobFooterBytes        = 38

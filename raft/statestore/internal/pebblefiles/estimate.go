@@ -9,10 +9,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
-// Pebble estimates a range by the blocks that it touches, and adds a proportional share of
-// each table's separated values. But one block may refer to hundreds of megabytes, which
-// would be charged to every shard with a key in that block. So if a table is small compared
-// to its separated values, the store reads its records and adds up the value lengths.
+// This file estimates the disk space of a key range. Pebble counts the blocks that the range touches, and adds a
+// proportional share of each table's separated values (those in blob files). But one block may refer to hundreds of
+// megabytes, which would be charged to every shard with a key in that block. So if a table is small compared to its
+// separated values, the store reads its records and adds up the value lengths.
 
 // countRatioMin is the ratio of separated bytes to table bytes above which the store reads the records.
 const countRatioMin = 4

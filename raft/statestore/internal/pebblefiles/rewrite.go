@@ -14,6 +14,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
+// Pebble keeps large values in blob files, and rewrites such a file to free the space of dead values. It panics if a rewrite
+// meets a corrupt block. So this file checks each rewrite before it begins, and refuses one that might fail.
+
 var (
 	errRewriteRefused = errors.New("the blob file cannot be rewritten now")
 	errCutTable       = errors.New("a range was cut out of a table that refers to it")
@@ -105,9 +108,9 @@ func readValueList(reader *sstable.Reader, visit func(*colblk.ReferenceLivenessB
 // checkBlocks returns an error unless the rewrite can read all blocks that it may need. The argument needed has those
 // that tables refer to now.
 //
-// A rewrite copies the blocks that were needed when Pebble chose it, and a repair may have replaced a damaged one since.
-// So the first rewrite that finds damage only in other blocks is refused. The next one is chosen later, and no block is
-// ever needed again.
+// A rewrite copies the blocks that were needed when Pebble scheduled it. Those may include a damaged block that a repair has
+// since made unnecessary. So if only unneeded blocks are damaged, the first attempt is refused. The second is safe, because
+// it is scheduled later, and an unneeded block never becomes needed again.
 func (f *Files) checkBlocks(blobFile Blob, needed []blob.BlockID) error {
 	reader, err := f.OpenBlob(blobFile.Number, func(file vfs.File) vfs.File { return file })
 	if err != nil {
