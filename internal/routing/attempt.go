@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// attempt is one try to get a response from one node.
+// attempt is one try to get the response to a call from one node. The router chooses a member of the shard's Raft group,
+// waits for a link (the connection to that node) if necessary, and passes the request to its driver, which does the I/O.
 type attempt struct {
 	// id matches the response to the request. It is 0 until the first request has been sent.
 	id uint64
@@ -18,14 +19,14 @@ type attempt struct {
 	group  raft.GroupID
 	link   *link
 	sentAt time.Time
-	// local is true if the attempt is a local read; see localreads.go.
+	// local is true if the attempt is a local read, which a nearby replica answers instead of the leader.
 	local bool
 	// read and replica describe a local read and its target.
 	read    localread.Read
 	replica *localread.Replica
 	// selfLeads is true if the read would be local, except that the router's own node is the leader.
 	selfLeads bool
-	// stalenessMs is not 0 if the attempt is a stale fetch; see stalefetch.go.
+	// stalenessMs is not 0 if the attempt fetches possibly stale values, which a multi-shard read validates later.
 	stalenessMs uint32
 	// countedIn is the group whose load includes this attempt, or nil.
 	countedIn *groupRoute

@@ -9,9 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 )
 
-// On a slow link, a request or its response may still be queued behind others when the attempt times out. A retry would
-// only lengthen the queue. So the timeout restarts with each late response to an earlier request, and with each sign of
-// life (an empty message from the node). A failed node sends neither, so its attempts time out as usual.
+// This file decides when an attempt whose timer has fired gets more time. On a slow link, a request or its response may
+// still be queued behind others, and a retry would only lengthen the queue. So the timeout restarts with each late response
+// to an earlier request, and with each sign of life (an empty message from the node). A failed node sends neither.
 //
 // The timeout of a large write restarts with any message from its node, such as the response to a probe. The write may
 // still be on its way to the node or to the followers, and a live node answers it in the end.

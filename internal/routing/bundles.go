@@ -13,14 +13,15 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Small transactions of many callers, the members, share one transaction: a bundle. Package bundle decides who joins and
-// when a bundle is sent. This file makes its request, and divides its response. Groups see an ordinary transaction.
+// Under load, the small cross-shard transactions of many callers (the members) are sent as one transaction: a bundle. The
+// call that sends it is the carrier. Package bundle decides who joins and when a bundle is sent. This file builds its
+// request, divides its response, and restarts the members if it has had no effect. Groups see an ordinary transaction.
 
 // bundleReplyBytesMax limits the response to a bundle of reads. Above it, the members read alone, and each is charged
 // for its own memory.
 const bundleReplyBytesMax = 1 << 20
 
-// bundlesMax is how many bundles a write may join one after another, not counting their remainders.
+// bundlesMax is how many bundles a write may join in turn. A bundle that is resent with fewer members counts only once.
 const bundlesMax = 3
 
 // bundler connects a router with its scheduler of bundles.
@@ -47,8 +48,8 @@ type bundleState struct {
 	*bundle.Bundle[*Call]
 	// size is the number of members with which it was sent.
 	size int
-	// doubted is the number of the Decide if a member has ended with an unknown outcome. Its caller may ask for that
-	// number, so the bundle must not take effect under another.
+	// doubted is the sequence number of the Decide (the commit request) if a member has ended with an unknown outcome. Its
+	// caller may ask about that number, so the bundle must not take effect under another.
 	doubted *number
 }
 
@@ -269,7 +270,7 @@ func (b *bundler) endBundle(now time.Time, carrier *Call, p *flotillav1.Response
 		}
 	}
 	if failedKeys != nil {
-		// Bundles still pay, so they must not pause.
+		// Count the remaining members as served, so that the scheduler does not stop bundling.
 		servedCount = len(remaining)
 	}
 	b.send(now, state.Remainder(remaining))

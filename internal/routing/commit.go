@@ -8,6 +8,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
+// This file runs the two-phase commit of a transaction on several Raft groups, its parties. The router sends a Prepare to
+// each participant, which locks its keys, and then a Decide to the remaining group, the home, which commits or aborts. A
+// Resolve unlocks a participant's keys. Each of these requests is a step.
+
 const (
 	// keepAliveEvery is how often a slow transaction repeats its Prepares. A participant that receives nothing for
 	// 300 ms asks the home group (the group that decides the transaction), which then aborts the transaction.
@@ -154,8 +158,8 @@ func (p *party) needsResults(c *Call) bool {
 	})
 }
 
-// wantsForecast reports whether results from the group's Prepare would save the caller from waiting for the Resolves.
-// They would not if it has to wait for any participant anyway.
+// wantsForecast reports whether the group should return its results early, with the response to its Prepare (a forecast).
+// That saves the caller from waiting for the Resolves, unless it has to wait for some participant anyway.
 func (p *party) wantsForecast() bool {
 	c := p.txn.call
 	needsResolve := func(part *part) bool {

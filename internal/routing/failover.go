@@ -12,10 +12,11 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// A machine that is lost breaks no connection, and its groups elect new leaders long before an attempt times out. So
-// while calls wait for a silent node (see silence.go), the router asks the other members of their groups who leads. If
-// another node does, the calls go there at once, with their numbers. Otherwise they keep waiting: the leader may only be
-// slow, or a connection through a third node may be on its way.
+// This file moves calls from a dead node to the new leader before their attempts time out. A machine that loses power closes
+// no connection, but its groups soon elect new leaders. So while calls wait for a silent node (one that has not even
+// answered a probe), the router asks the other members of their groups who leads. If another node does, the calls go there
+// at once, with the same sequence numbers. Otherwise they keep waiting: the leader may only be slow, or a connection through
+// a third node may be on its way.
 
 const (
 	// questionPauseMin is the shortest time between two questions about one group. A call that is refused for lack of a
@@ -78,8 +79,8 @@ func (f *failover) checkWaitingCalls(now time.Time) {
 
 func (c *Call) waitsForNode() bool { return c.state == stateInFlight || c.state == stateLinking }
 
-// overdueCalls returns the calls whose nodes have used up their patience, in the order in which they were sent. It
-// schedules the next check.
+// overdueCalls returns the calls whose nodes have sent nothing for longer than their recent response times allow, in the
+// order in which the calls were sent. It schedules the next check.
 func (f *failover) overdueCalls(now time.Time) (overdue []*Call) {
 	for _, c := range f.router.timers.heap {
 		if !c.waitsForNode() {

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// listenerBytesMax limits the size of the messages that are queued for one listener and are not in flight yet. A
-	// single message may exceed it.
+	// listenerBytesMax limits the size of the unsent messages that are queued for one listener, which is a subscriber at the
+	// gRPC port. A single message may exceed it.
 	listenerBytesMax = 32 << 20
 
 	// messageOverheadBytes estimates the memory of a queued message for each listener, excluding its content.

@@ -17,7 +17,9 @@ const (
 	grantTime = leaseTime + leaseTime/8
 )
 
-// grants tracks this node's interest (the bitmap of its subscriptions), and the leases that other nodes hold on it.
+// grants lets other nodes skip the messages for which this node has no subscriber. It tracks this node's interest (a bitmap
+// of its subscriptions) and the leases on it. A lease lets a node trust its copy of the bitmap for leaseTime, so a new
+// subscription is in effect only when all leaseholders have confirmed it or their leases have expired.
 type grants struct {
 	// mu guards the fields below and every grant.
 	mu            sync.Mutex

@@ -10,8 +10,8 @@ import (
 // A message triggers a renewal if the lease expires within renewBefore, so that steady traffic never waits for a lease.
 const renewBefore = leaseTime / 4
 
-// lease is this node's copy of another node's interest, as received on the current stream. The zero value allows all
-// messages.
+// lease lets a publisher skip the messages for which another node has no subscriber. It holds that node's interest (a bitmap
+// of its subscriptions), as received on the current stream, and says how long to trust it. The zero value skips nothing.
 type lease struct {
 	interest *interest
 	// expiry is when the lease expires. Messages that are published before then may be skipped if they do not match the

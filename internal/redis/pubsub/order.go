@@ -7,9 +7,13 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
+// One client's messages can take different routes: through its own node, or through the Raft leader that has run its script
+// or transaction. This file lets the receiving node detect a delayed message that a newer one on the same channel may have
+// overtaken. The hub drops such a message to keep the order.
+
 const (
-	// stallMin is the pause of a stream from which the sender may have stopped waiting. It is less than
-	// responseTimeout, because the direction of the responses may have failed first.
+	// stallMin is the shortest gap between two batches after which the sender may have stopped waiting for this node. It is
+	// less than responseTimeout, because responses may have been lost before the batches stopped.
 	stallMin = int64(responseTimeout / 2)
 	// offsetWindow is how long one measurement of the offset between two clocks lasts. After a longer pause, a sender
 	// waits for a round trip before it sends messages, so that the receiver can measure again.

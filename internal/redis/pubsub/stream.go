@@ -26,8 +26,8 @@ var (
 	errUnexpectedReply = errors.New("pubsub: the node's reply does not fit what was sent")
 )
 
-// run keeps a stream to the node open while there is something to send. It also keeps reconnecting to a silent node, to
-// find out when it is responsive again.
+// run sends the queued pub/sub messages to one other node, and keeps a gRPC stream open for that. It also keeps reconnecting
+// to a silent node (one that has stopped responding), to find out when it is back.
 func (p *peer) run(ctx context.Context) {
 	for p.wait(ctx) {
 		_ = p.exchange(ctx) // All failures have the same remedy.

@@ -52,6 +52,8 @@ func readListpack(b []byte, add func(item []byte) bool) bool {
 	return d.fault == "" && (count == 65535 || int(count) == n)
 }
 
+// listpackItem reads an element. Its first byte selects, in the order of the cases: a 7-bit integer, a string with a 6-bit
+// length, a 13-bit integer, a string with a 12-bit or 32-bit length, or an integer of 2, 3, 4 or 8 bytes.
 func (d *decoder) listpackItem() []byte {
 	first := d.byte()
 	switch {
@@ -101,6 +103,7 @@ func readZiplist(b []byte, add func(item []byte) bool) bool {
 	return d.fault == "" && (count == 65535 || int(count) == n)
 }
 
+// ziplistItem reads an element: a string with a 6-, 14- or 32-bit length if its first byte is below 0xc0, else an integer.
 func (d *decoder) ziplistItem() []byte {
 	first := d.byte()
 	switch {

@@ -8,12 +8,13 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/resp/internal/pipeline"
 )
 
-// A command runs without consulting the admission gate (package admit) while its connection stays within its memory
-// allowance. Otherwise it needs a grant. If none is available immediately, the connection first finishes its earlier
-// commands, so that it holds no reserved memory while it waits. That also brings a deep pipeline of small commands back
-// within the allowance: on a node that is short of memory it slows down, but does not fail.
+// This file decides when a command has the memory to run. Each connection may use a small allowance freely. Beyond that, a
+// command needs a grant: memory reserved at the node's admission gate (package admit). If none is available at once, the
+// connection first finishes its earlier commands, so that it holds no reserved memory while it waits. That also brings a
+// deep pipeline of small commands back within the allowance: if memory is short, it slows down, but does not fail.
 //
-// A command above admit.AllowanceMax gets its grant only when it is complete. Until then an admit.Upload covers it.
+// A command above admit.AllowanceMax gets its grant only when it has arrived completely. Until then its memory is reserved
+// step by step, by an admit.Upload.
 
 // memoryWaitMax is how long a large command or reply waits for memory before it is refused.
 const memoryWaitMax = time.Minute

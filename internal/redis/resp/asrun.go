@@ -10,9 +10,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 )
 
-// asRun translates the operations of one of the directCommands back to a command with the same effect and reply, so that
-// it can share a request with commands that run at the leader. Keeping the original arguments instead would cost every
-// GET and SET some time.
+// asRun turns key-value operations back into a Redis command with the same effect and reply, and returns it as a Run: an
+// operation that a Raft leader executes. Common commands such as GET normally travel as the cheaper key-value operations,
+// but those cannot share a request with Runs. The shape s says which reply the client expects. Keeping the original
+// arguments instead would cost every GET and SET some time.
 //
 // Like the operations, the Run names no user. The reader has checked the rights for the original command, which may have
 // another name.

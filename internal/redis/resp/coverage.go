@@ -8,8 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/resp/internal/finder"
 )
 
-// coverage selects the keys that a keyspace command such as SCAN reports. Clients of the finder port combine the
-// replies of all nodes, so all nodes must partition the keys by the same rule.
+// coverage selects the keys that SCAN, KEYS, DBSIZE and RANDOMKEY report. At the Redis port they report all keys. At the
+// finder port, where the node acts as a member of a Redis Cluster, clients combine the replies of all nodes. So each node
+// reports only its share, and all nodes must partition the keys by the same rule.
 type coverage uint8
 
 const (
@@ -40,7 +41,7 @@ func (j *job) includesKey(c coverage, key []byte) bool {
 	return j.is("scan") && j.c.topology().HasGivenAway(hashslot.Slot(key), time.Now())
 }
 
-// share is what a command on all keys covers.
+// share is the part of the keyspace that this node reports for one such command.
 type share struct {
 	coverage coverage
 	// The command reads the shards from first to end, exclusive.

@@ -9,8 +9,8 @@ import (
 // argWeight is what an argument adds to the weight of its command, besides its own bytes.
 const argWeight = 64
 
-// weigh returns a command's weight, the size that it requests from the admission gate. bytes is the result of
-// argsBytes.
+// weigh returns a command's weight: the memory that it requests from the admission gate, which limits the memory of all the
+// node's clients. bytes is the result of argsBytes, which already includes opBytes for each argument.
 func weigh(bytes, args int) int { return slotBytes + bytes + (argWeight-opBytes)*args }
 
 // grant is memory that the admission gate has reserved for one large command, or for consecutive small ones. It is

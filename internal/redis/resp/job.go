@@ -28,8 +28,8 @@ const (
 
 var errKeyLength = fmt.Sprintf(unsupported+"a key has 1 to %d bytes", limits.KeyBytesMax)
 
-// job is the command that a connection's reader is working on. A handler either sets the reply, or
-// adds a part whose results become the reply.
+// job is the command that a connection's reader is working on, and the argument of every command handler. A handler either
+// sets the reply, or adds a part: operations that are sent to the cluster, and whose results become the reply.
 type job struct {
 	c    *conn
 	cmd  *command

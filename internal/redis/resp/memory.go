@@ -19,7 +19,8 @@ const (
 	valueGuessMin   = 512
 )
 
-// pool accounts for the memory of all connections of a server.
+// pool accounts for the memory of all connections of a server. Its gate is the node's admission control, which lets each
+// connection (an admit.Owner) use a small allowance freely, and makes it reserve anything beyond that.
 type pool struct {
 	gate *admit.Gate
 	// held is the memory of all commands, replies and messages. Without Options.Admission, the server's private gate

@@ -8,8 +8,8 @@ import (
 // opBytes is the approximate size of an operation without its key and value.
 const opBytes = pipeline.OpBytes
 
-// Each of these types holds an Op, the wrapper for its protobuf oneof field, and the message in that field. So an
-// operation takes one allocation instead of three.
+// This file builds the operations into which Redis commands are translated. Each of these types holds an Op, the wrapper for
+// its protobuf oneof field, and the message in that field. So an operation takes one allocation instead of three.
 type (
 	getOp struct {
 		op    flotillav1.Op
@@ -98,7 +98,8 @@ func newRun(db int, args [][]byte, keys []int, isRead bool) *flotillav1.Op {
 	return new(runOp).set(db, args, keys, isRead)
 }
 
-// set initializes the operation. It copies the slice args, but not the arguments in it. It declares no impossible keys.
+// set initializes a Run, an operation that holds a Redis command for a leader to execute. It copies the slice args, but not
+// the arguments in it. It does not declare names that cannot be keys, such as the empty one.
 func (o *runOp) set(db int, args [][]byte, keys []int, isRead bool) *flotillav1.Op {
 	o.run.Args = append(o.args[:0], args...)
 	o.run.Keys = o.keys[:0]

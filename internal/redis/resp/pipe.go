@@ -17,9 +17,10 @@ const graceTime = time.Minute
 
 const errUnread = notApplied + "too many replies wait to be read; read while you send, or send fewer commands at once"
 
-// pipe connects the reader, the writer and the lane of a connection. The reader pushes commands. Each command gets a
-// slot in p.replies, and p.order batches its operations into requests. Responses complete the slots, and the writer
-// sends them to the client.
+// pipe holds the commands in progress on one connection. It connects the goroutine that reads commands (the reader), the one
+// that writes replies (the writer), and the lane, which runs requests in the cluster. The reader pushes commands. Each gets
+// a slot for its reply in p.replies, and p.order batches its operations into requests. Responses complete the slots, and the
+// writer sends them to the client.
 type pipe struct {
 	lane    Lane
 	cluster *cluster

@@ -13,8 +13,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/resp/internal/finder"
 )
 
-// redirect replies with MOVED if the client should refresh its slot map, or if the command must not overtake one that got
-// MOVED. It reports whether it has replied. A client cannot follow a redirect whose reply is suppressed.
+// redirect replies with MOVED if a Redis Cluster client should refresh its slot map, or if the command must not overtake one
+// that got MOVED. It reports whether it has replied. It acts only at the finder port, which serves such clients, and not if
+// replies are suppressed. finder.Redirects decides; this file describes the connection and its commands to it.
 func (j *job) redirect() bool {
 	c := j.c
 	if c.finder == nil {
@@ -149,9 +150,9 @@ func (p *pipe) sinceRedirectsSent() time.Duration {
 	return time.Since(p.replies.redirectSentAt)
 }
 
-// Before a hint, the reader receives until the client pauses for twice pipelineQuietTime, but at most for
-// pipelineWaitMax. A client that has not paused by then either sends a steady stream of separate commands, or a large
-// pipeline. It counts as the latter if more than streamBytesMax have arrived.
+// Before it redirects a command to its leader, the reader waits for the rest of the pipeline: until the client pauses for
+// twice pipelineQuietTime, but at most for pipelineWaitMax. A client that has not paused by then sends either a steady
+// stream of separate commands, or, if more than streamBytesMax have arrived, a large pipeline.
 const (
 	pipelineQuietTime = 5 * time.Millisecond
 	pipelineWaitMax   = 20 * time.Millisecond

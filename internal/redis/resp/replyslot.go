@@ -8,7 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 )
 
-// slot holds the reply to a command.
+// slot holds the reply to one command until it is written. Slots queue in command order, and responses fill them in any
+// order.
 type slot struct {
 	call  callInfo
 	reply reply.Reply
@@ -42,7 +43,7 @@ type slot struct {
 	// script is the script that the command runs, if any.
 	script *script.Script
 
-	// outageCursor is not 0 if the command scans a collection. It leads to the same place; see scanoutage.go.
+	// outageCursor is not 0 if the command scans a collection. If the shard is down, an empty page returns this cursor.
 	outageCursor uint64
 	// isBriefScan is true if that scan waits only for scanWait.
 	isBriefScan bool

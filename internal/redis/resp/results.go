@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 )
 
-// shape says how the results of a part become the reply.
+// shape says how the cluster's results for a command become its Redis reply. A command's handler chooses the shape when it
+// sends the operations, and fillReplies applies it when the response arrives.
 type shape = pipeline.Shape
 
 const (

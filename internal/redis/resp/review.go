@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
 
-// authenticator authenticates clients.
+// authenticator holds the users and passwords against which this file logs clients in and checks their commands. Whenever
+// the users change, each open connection is checked against the new ACL rules, which is called a review.
 type authenticator struct {
 	users *access.Users
 	// passwords holds the hashes of the passwords from Options.
@@ -27,7 +28,7 @@ func (c *conn) accepts(t *access.Table, u *access.User, creds credentials) bool 
 	case u.NoPass && !c.server.passwords.AreRequiredFor(u) && c.isConfinedByCertificate(t, u):
 		return false
 	case u.NoPass && u.Name == access.Default && t.NamesNode(c.certificate()):
-		// A node's certificate can have no user, and enforcing rights takes nothing from it.
+		// A node's certificate cannot have a user of its own, so it may use "default" even while rights are enforced.
 		return true
 	case u.NoPass && !c.server.passwords.AreRequiredFor(u) && t.UserOfCertificate(c.certificate()) != nil:
 		// The client gains nothing. Enforcing rights locks "default" only for certificates without a user.

@@ -7,6 +7,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/resp/internal/pipeline"
 )
 
+// These handlers translate common string commands into key-value operations, which cost less than running the command at the
+// Raft leader. Each also names a shape, which says how the operation's result becomes the Redis reply.
+
 func runGet(j *job) { j.read(j.key(1), shapeValue) }
 
 func runGetSet(j *job) {

@@ -6,8 +6,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/flow/admit/userlimit"
 )
 
-// A command waits for its turn without a time limit. But it must not run after its client has timed out, because many
-// libraries then send it again. So the reader watches the connection during a long wait.
+// This file makes a command wait while its user is above its rate limit. The user's connections take turns, and a turn gives
+// a connection credit for some commands. The wait has no time limit. But a command must not run after its client has timed
+// out, because many libraries then send it again. So the reader watches for a disconnect during a long wait.
 
 const (
 	// watchAfter is the wait after which the reader begins to watch.
@@ -62,14 +63,15 @@ func (c *conn) waitForTurn(commands int, mayRead bool) (fault string) {
 	case !isClientWaiting:
 		l.rateFault = notApplied + err.Error()
 	case err != nil:
-		// Either the server closes, or the seat is in the lobby.
+		// Either the server is closing, or the user has too many connections.
 		return c.claimSeat()
 	}
 	return l.rateFault
 }
 
-// avoidTimeout delays a command that has waited, if its client may time out before the reply. It returns an error line
-// if the client has done so. The turns then go to others, also those of the commands that are queued for EXEC.
+// avoidTimeout delays a command that has waited so long that its client may time out before the reply. If the client
+// disconnects meanwhile, it returns an error line, and gives back the credit, including that of the commands queued for
+// EXEC.
 func (c *conn) avoidTimeout(queued int) (fault string) {
 	l := &c.limits
 	pause := userlimit.PauseAfter(l.waited)

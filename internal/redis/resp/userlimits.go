@@ -8,15 +8,16 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 )
 
-// Redis has no error for a rate, so libraries and programs expect none: they send SUBSCRIBE only once, and workers exit.
-// So a connection of a user above its rate waits in the reader, for as long as its client does; see turn.go.
+// This file enforces each user's limits on connections and on commands per second. Redis has no error for a rate limit, so
+// libraries and programs expect none: they send SUBSCRIBE only once, and workers exit. So a command above the rate is not
+// refused. It waits for as long as its client does; see turn.go.
 
 // errMaxClients is the error of Redis for a connection that it does not accept. Libraries match its exact text.
 const errMaxClients = "ERR max number of clients reached"
 
 // userLimits is what a connection knows about the limits of its user. The reader owns it.
 type userLimits struct {
-	// seat is nil before authentication.
+	// seat counts this connection against its user's limits. It is nil before authentication.
 	seat *userlimit.Seat
 	// credit is the number of commands that are charged, but have not run yet.
 	credit int

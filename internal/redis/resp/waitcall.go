@@ -16,6 +16,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
+// This file serves the clients that commands such as BLPOP have blocked. They wait in one queue per key. When the key may
+// have changed, its queue sends the commands of the first clients to the cluster in one request (a queueCall), or first
+// checks with a cheap read (a peek) whether there is anything to take. Changes that no watch reports are found by polling.
+
 // Limits of the requests that a wait queue sends for blocked clients.
 const (
 	// widthMin is the number of competing clients whose commands go into the first request after a change. Usually only

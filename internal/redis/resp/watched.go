@@ -7,7 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// watchedKey is a stored key with the version that WATCH found.
+// watchedKey is a stored key with the version that WATCH found. A missing key has the version 0, even after it was created
+// and deleted again. So the leader of its shard tracks such a key. This file builds the requests that start and end that.
 type watchedKey struct {
 	key     []byte
 	shard   shardmap.ShardID
@@ -21,8 +22,8 @@ type watchedKey struct {
 // releaseTimeout is how long releaseAbsent tries to reach a leader.
 const releaseTimeout = time.Second
 
-// releaseAbsent tells the leaders of keys that are given up without EXEC. Otherwise these would push the keys of other
-// clients out of the leaders' tables. It does not wait, because a leader eventually forgets a key by itself.
+// releaseAbsent tells the leaders to stop tracking missing keys whose WATCH ends without EXEC. Otherwise these would push
+// other clients' keys out of the leaders' tables. It does not wait, because a leader eventually forgets a key by itself.
 func releaseAbsent(lane Lane, keys []watchedKey) {
 	reads := endTracking(keys)
 	for _, request := range reads.requests(true /* isCheck */) {
@@ -31,7 +32,7 @@ func releaseAbsent(lane Lane, keys []watchedKey) {
 	}
 }
 
-// endTracking returns the reads for the tracked keys. Each key must be checked only once, because its leader counts.
+// endTracking returns the reads that end the tracking of keys, at most once per key, because a leader counts its watchers.
 func endTracking(keys []watchedKey) (reads absentReads) {
 	for i := range keys {
 		if keys[i].isTracked {
@@ -42,7 +43,7 @@ func endTracking(keys []watchedKey) (reads absentReads) {
 	return reads
 }
 
-// absentReads collects keys into requests with the step READ. The zero value is empty.
+// absentReads groups missing keys into read requests, one for each shard and write count. The zero value is empty.
 type absentReads struct {
 	// keys has the keys of each request.
 	keys [][]*watchedKey

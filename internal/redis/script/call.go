@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/script/compiler"
 )
 
-// call is a call of a library function. Arguments count from 1.
+// call is one call from a Lua script to a library function written in Go. Its methods read the arguments, which count from
+// 1, push results, raise errors in Lua's wording, and charge work and memory against the script's limits.
 type call struct {
 	*lua.LState
 	in   *interpreter

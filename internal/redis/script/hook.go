@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/script/compiler"
 )
 
-// hook runs before each instruction of a coroutine. It implements context.Context, because gopher-lua calls Done before
-// each instruction to check for cancellation.
+// hook runs before each Lua instruction, to enforce the script's limits and to run operators as Lua 5.1 does. Each coroutine
+// has one. It implements context.Context, because gopher-lua calls Done before each instruction to check for cancellation.
 type hook struct {
 	context.Context
 	in    *interpreter
@@ -50,7 +50,8 @@ func (f *frame) instruction() compiler.Instruction {
 	return compiler.Instruction(f.Fn.Proto.Code[f.Pc-1])
 }
 
-// inspect raises the errors of an instruction in Lua's words, and charges its memory.
+// inspect raises an instruction's errors in Lua's wording, and charges the estimated bytes that it allocates. The compiler
+// puts an OP_NOP before each operator. The hook then runs that operator itself, and the interpreter skips it.
 func (w *hook) inspect(f *frame, code compiler.Instruction) {
 	switch code.Opcode() {
 	case lua.OP_NOP:

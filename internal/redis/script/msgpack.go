@@ -213,6 +213,8 @@ func (u *unpacker) number(n int) uint64 {
 	return v
 }
 
+// value decodes one value. The cases are MessagePack's type bytes: first those that contain a small value or length, then
+// nil, booleans, floats, unsigned and signed integers, strings, arrays and maps.
 func (u *unpacker) value(depth int) lua.LValue {
 	u.chargeSteps(1)
 	typeByte := byte(u.number(1))

@@ -6,7 +6,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/script/compiler"
 )
 
-// unnamed stands for the operand of a value that is in no register. Like a constant, it has no name.
+// This file recovers variable names from bytecode, for errors such as "attempt to index local 'x' (a nil value)".
+
+// unnamed is passed as the operand for a value that is in no register. Like a constant, it gets no name in errors.
 const unnamed = compiler.ConstantBit
 
 // failWrongType raises Lua's error for an operand of the wrong type.

@@ -7,6 +7,9 @@ import (
 	lua "github.com/yuin/gopher-lua"
 )
 
+// This file accesses private fields of the gopher-lua interpreter through unsafe offsets. Limits, operators and error
+// messages need them, and its API does not expose them. The layout is checked at startup, so an incompatible version panics.
+
 // frame is a call frame. It mirrors the leading fields of gopher-lua's callFrame.
 type frame struct {
 	// Idx is the number of frames below this one.

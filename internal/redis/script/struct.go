@@ -46,7 +46,8 @@ func (f *layout) number(defaultValue int) int {
 	return int(n)
 }
 
-// next returns the next option, its size, and the padding that aligns it at the given offset.
+// next returns the next option, its size, and the padding that aligns it at the given offset. The letters are b, h, i, l for
+// signed integers (upper case: unsigned), T for size_t, f and d for floats, c and s for strings, and x for a zero byte.
 func (f *layout) next(offset int) (option byte, size, padding int) {
 	f.chargeSteps(1)
 	option = f.rest[0]

@@ -5,6 +5,8 @@ import (
 	"github.com/yuin/gopher-lua/ast"
 )
 
+// This file generates Lua bytecode for expressions. Registers are used like a stack, and f.free is the first unused one.
+
 // isMultiple reports whether an expression at the end of a list may have any number of values.
 func isMultiple(e ast.Expr) bool {
 	switch e := e.(type) {

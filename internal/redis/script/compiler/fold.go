@@ -8,7 +8,8 @@ import (
 	"github.com/yuin/gopher-lua/ast"
 )
 
-// The parser folds the same constants as Lua. A script can observe that in the sign of a zero, and in when it reads a local.
+// This file builds the syntax nodes of operators, and folds constant expressions such as 2*3. It must fold exactly what Lua
+// does, because a script can observe the difference: in the sign of a zero, and in when a local is read.
 
 func (p *parser) number(n float64) ast.Expr {
 	return at(p.line, &ast.NumberExpr{Value: strconv.FormatFloat(n, 'g', -1, 64)})

@@ -8,10 +8,11 @@ import (
 	"time"
 )
 
-// Command is a command that a connection has received. EXEC stands for its whole transaction.
+// Command describes a received command to Redirects, which decides whether it gets a MOVED error that sends the client to
+// another node. EXEC stands for its whole transaction.
 type Command struct {
 	Args [][]byte
-	// Slot is the slot that all its keys share, or NoSlot.
+	// Slot is the Redis Cluster hash slot that all its keys share, or NoSlot.
 	Slot int
 	// IsPlain is true if all Cluster clients follow a MOVED for the command. It then has a Slot.
 	IsPlain bool
@@ -22,7 +23,7 @@ type Command struct {
 // NoSlot is a value of Command.Slot.
 const NoSlot = -1
 
-// Conn is the connection of the command that Redirects decides about.
+// Conn lets Redirects inspect a client's connection, and look ahead at the rest of its pipeline.
 type Conn interface {
 	// IsAlone reports whether the connection has no other command that is unanswered.
 	IsAlone() bool
@@ -78,7 +79,7 @@ func isAtLeast(version string, major, minor int) bool {
 	return gotMajor > major || (gotMajor == major && gotMinor >= minor)
 }
 
-// batch is a command and the later ones for its slot that have been received.
+// batch summarizes a command and the later received ones for the same slot. Its hash identifies them if they are sent again.
 type batch struct {
 	// end is the end of its last command.
 	end  int64

@@ -45,7 +45,8 @@ const (
 	startMargin = 2 * time.Second
 )
 
-// Finder keeps a topology up to date. It is safe for concurrent use.
+// Finder watches which nodes are up, and publishes the result as a Topology: the list of nodes to which clients of Redis
+// Cluster and Sentinel are sent. Those clients ask for it at each node's finder port. A Finder is safe for concurrent use.
 type Finder struct {
 	peers     Peers
 	newestMap func() *shardmap.Map
@@ -60,7 +61,7 @@ type Finder struct {
 	history map[raft.NodeID]presence
 	// allSteady is true if, at the last check, every node was serving and none had been down within returnAfter.
 	allSteady bool
-	// held has the events that wait for their time, the oldest first.
+	// held has the delayed +switch-master events for Sentinel clients, the oldest first.
 	held []heldSwitch
 }
 

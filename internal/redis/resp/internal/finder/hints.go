@@ -12,8 +12,8 @@ const (
 	// settleTime is how long a shard must have had its owner before this node redirects to it. By then the owner has the
 	// same map, and does not redirect back.
 	settleTime = time.Second
-	// hintAfter is how long a connection must have sent misplaced commands before it gets a hint. Their leader may have
-	// lent them to this node, because of a failure that only the leader sees, such as a cut link. That ends sooner.
+	// hintAfter is how long a connection must have sent misplaced commands before it gets a hint. It exceeds lendAllTime,
+	// for which a leader that sees a failure, such as a cut link, sends clients to this node on purpose.
 	hintAfter = lendAllTime + 500*time.Millisecond
 	// forgetAfter is the pause in misplaced commands after which hintAfter begins again.
 	forgetAfter = 5 * time.Second
@@ -21,9 +21,9 @@ const (
 	retryAfter = 500 * time.Millisecond
 )
 
-// hints decides which misplaced commands of a connection get MOVED, if slots lead to leaders. A command is misplaced if
-// another node leads its slot. This node can run it, so a MOVED is only a hint that makes the client refresh its slot map,
-// and one is enough. It goes to the last command for the slot in its pipeline.
+// hints steers a Redis Cluster client to the nodes that lead its hash slots, which saves each command a hop. A command is
+// misplaced if another node leads its slot. This node can still run it, so MOVED is only a hint that makes the client
+// refresh its slot map, and one is enough. The hint goes to the last command for the slot in its pipeline.
 type hints struct {
 	// firstMisplaced and lastMisplaced bound the current run of misplaced commands. A hint begins a new run.
 	firstMisplaced, lastMisplaced time.Time

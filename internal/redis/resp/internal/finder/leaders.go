@@ -8,10 +8,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Some clients refresh their slot map only after a MOVED, so they would call a dead node for ever. Therefore, while a node
-// is down, each leader lends slots to the next node, and replies MOVED for them. At first it lends all, so that even
-// clients with few keys notice. After lendAllTime it lends only a few, for clients that were idle. That costs under 1 % of
-// the commands a hop.
+// This file lists each Redis Cluster hash slot at the node that leads its Raft group. There is one exception. Some clients
+// refresh their slot map only after a MOVED, so they would call a dead node for ever. Therefore, while a node is down, each
+// leader "lends" slots: it lists them at the next node, and replies MOVED for them. At first it lends all, so that even
+// clients with few keys notice. After lendAllTime it lends only a few, for clients that were idle. That adds a hop to under
+// 1 % of the commands.
 //
 // The node that borrows a slot must not redirect it back to its leader; see hints.
 const (

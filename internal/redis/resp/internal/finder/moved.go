@@ -11,22 +11,23 @@ const (
 	// inFlightTime replaces continueTime if the slot is no longer listed at the target. It covers a distant client's round
 	// trip. It is short and is not renewed, because the client's new slot map may lead back to this node.
 	inFlightTime = 250 * time.Millisecond
-	// In a steady stream, some MOVED may always wait behind a write, so that no redirect would end. After each
-	// standstillMax of that, the connection pauses for standstillPause, in which its replies can leave.
+	// A redirect expires only while no MOVED is unsent, but in a steady stream one may always be queued behind a write. So
+	// after standstillMax in that state, the connection pauses for standstillPause to let its replies out.
 	standstillMax   = 2 * continueTime
 	standstillPause = 2 * inFlightTime
-	// begunSlotsMax is the number of moved slots from which a connection begins no further redirect.
+	// begunSlotsMax limits the moved slots of a connection. At the limit, it begins no further redirect.
 	begunSlotsMax = 64
-	// movedSlotsMax is the number of moved slots from which the other slots of a redirected command are not added.
+	// movedSlotsMax is the higher limit up to which addOthers adds the other slots of a redirected command.
 	movedSlotsMax = 2 * begunSlotsMax
 	// batchesKept is how many redirected batches a connection recognizes if they come back.
 	batchesKept = 64
 )
 
-// movedSlots holds the slots for which a connection has just replied MOVED. The client may have sent further commands
-// for them before it has seen that. These must take the same way, as in Redis Cluster, even if the topology has changed.
+// movedSlots keeps a client's commands in order across a redirect. It holds the hash slots for which a connection has just
+// replied MOVED. The client may have sent further commands for them before it has seen that reply. These must get the same
+// MOVED, as in Redis Cluster, or they would run before the redirected one. That holds even if the topology has changed.
 //
-// The target may send the commands back, for example because it has begun to lend the slot. This node then runs them.
+// The target may redirect the commands back to this node, which then runs them.
 type movedSlots struct {
 	slots map[int]movedSlot
 	// now advances only while the connection waits for input, and has sent each MOVED. So no slot expires within a pipeline
@@ -43,7 +44,7 @@ type movedSlot struct {
 	// movedAt is the time of the last MOVED that has renewed the redirect, and followedAt that of the last MOVED at all.
 	// Both are readings of movedSlots.now.
 	movedAt, followedAt time.Duration
-	// unawareEnd is the end of the input that had arrived before the slot's last MOVED.
+	// unawareEnd is the input offset up to which the client has sent commands without knowing of the slot's last MOVED.
 	unawareEnd int64
 }
 

@@ -6,7 +6,8 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// Redirects decides which commands of a connection get MOVED.
+// Redirects decides which commands of a Redis Cluster client get MOVED. Any node can run any command, so MOVED only makes
+// the client refresh its slot map. A command is plain if its keys share a hash slot and all clients follow a MOVED for it.
 //
 // The client sends a redirected command again, and no later command for its slot may overtake it. Two rules ensure that:
 //

@@ -8,7 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
 
-// Subscriber is a pubsub.Subscriber that may get Sentinel's events.
+// Subscriber is a pubsub.Subscriber that may be a client of Redis Sentinel. Each such client is told that one of the nodes
+// is the master. This file sends it Sentinel's events, +sdown and +switch-master, when that node changes.
 type Subscriber interface {
 	// ClientAddr returns the client's IP address. The address is invalid unless the client is at the finder port.
 	ClientAddr() netip.Addr

@@ -33,8 +33,8 @@ func (m *listedNode) finderPort() int    { return m.port + PortOffset }
 // finderAddr returns the address of the finder port. As in Redis, an IPv6 address has no brackets.
 func (m *listedNode) finderAddr() string { return m.host + ":" + strconv.Itoa(m.finderPort()) }
 
-// Topology is an immutable list of the nodes to which clients are sent. Any node can run any command, so it does no harm
-// if nodes have different topologies.
+// Topology is an immutable list of the nodes to which clients are sent. It assigns hash slots for clients of Redis Cluster,
+// and a master for those of Sentinel. Any node can run any command, so it does no harm if nodes have different topologies.
 type Topology struct {
 	// nodes lists the nodes, sorted by ID.
 	nodes []listedNode
@@ -47,7 +47,7 @@ type Topology struct {
 
 	// masterName is the only master name that Sentinel clients can ask for.
 	masterName string
-	// leaders is nil unless slots lead to leaders.
+	// leaders is nil unless the cluster's hash lets each slot be listed at the leader of its Raft group.
 	leaders *leaderTable
 	lost    *lostSlots
 }

@@ -10,12 +10,14 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Answer describes how an attempt to run a request has ended.
+// Answer describes how an attempt to run a request has ended. A request carries the operations of several Redis commands,
+// its parts. HandleAnswer splits the Answer into one outcome per part, from which the caller builds the replies.
 type Answer struct {
 	Code flotillav1.Code
 	// Response is nil if the attempt has failed without one.
 	Response *flotillav1.Response
-	// Frame is used instead of Response.Frame, so that the caller can pass a copy. The values of results point into it.
+	// Frame is the encoded response to a frame (a request of small encoded commands). It is used instead of Response.Frame,
+	// so that the caller can pass a copy. The values of results point into it.
 	Frame []byte
 	// Inconclusive is true if a failure says nothing about the health of the shards, for example because the client has
 	// disconnected.
@@ -41,7 +43,7 @@ type Output struct {
 	EndedParts []EndedPart
 	// RefusedParts lists the parts that the group has refused in a frame. They have not ended, and will be sent again.
 	RefusedParts []Target
-	// EndedTrials lists the trials that have ended early. They will be sent again as writes.
+	// EndedTrials lists the scripts that were tried as reads and have stopped early. They will be sent again as writes.
 	EndedTrials []Target
 
 	// decoded backs the results of a frame. Its elements are reused.

@@ -8,9 +8,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
 )
 
-// A request holds parts of one kind, so a mix of commands on one shard becomes a queue of short requests. When the first
-// of them may start, a combined request carries it and those behind it, which are its members. It is a write if any
-// member writes, and consists of Runs if any member does.
+// This file saves round trips for a pipeline that mixes kinds of commands on one shard. A request holds only one kind: reads
+// or writes, and key-value operations or Runs (Redis commands that the leader executes). So a mix becomes a queue of short
+// requests. When the first may start, one combined request carries it and those behind it, its members. The combined request
+// is a write if any member writes, and consists of Runs if any member does.
 //
 // The members stay in their queues, unchanged. If the combined request is refused, they are sent as they are, and each
 // gets the response that it would have got anyway.

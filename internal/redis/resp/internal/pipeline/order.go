@@ -26,14 +26,14 @@ type Options struct {
 	AsRun func(Shape, []*flotillav1.Op) *flotillav1.Op
 }
 
-// Pipeline batches the commands of a connection into requests, and decides when each request may be submitted. It is
-// not safe for concurrent use.
+// Pipeline batches the commands of a Redis connection into requests, and decides when each request may be submitted.
+// Commands are added as parts: a part holds operations of one command. A Pipeline is not safe for concurrent use.
 //
 // A request waits for its predecessor on each of its shards. Later parts are merged into a waiting request, so that a
 // long pipeline needs few requests. There is no deadlock, because all shards have their requests in the same order.
 //
-// Small parts that need not wait share a request with other parts for the same group, regardless of their shards. So
-// one read from the socket produces one frame per group.
+// Small parts that need not wait share a request, called a frame, with other parts for the same Raft group, regardless of
+// their shards. So one read from the socket produces one frame per group.
 type Pipeline struct {
 	// Dropped holds the requests that wait for memory.
 	Dropped DroppedQueue

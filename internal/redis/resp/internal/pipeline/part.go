@@ -16,7 +16,8 @@ import (
 // OpBytes is the approximate size of an operation without its key and value.
 const OpBytes = 24
 
-// Part holds operations of a command that take effect together. Only a transaction has several parts.
+// Part holds operations of a Redis command that take effect together. It is the unit that a connection adds to its Pipeline,
+// which batches parts into requests to the cluster. Only a transaction has several parts.
 type Part struct {
 	// Shard is the lowest shard of the part's keys.
 	Shard shardmap.ShardID
@@ -24,7 +25,7 @@ type Part struct {
 	OtherShards []shardmap.ShardID
 	// Groups lists the groups of all those shards. If it is nil, a cross-shard part gets its own request.
 	Groups []raft.GroupID
-	// FrameGroup is the group that serves Shard, or 0 if the part must not go into a frame; see FitsFrame.
+	// FrameGroup is the group that serves Shard, or 0 if the part must not join a frame (a batch of encoded commands).
 	FrameGroup raft.GroupID
 
 	// Op is the first operation.
@@ -37,7 +38,7 @@ type Part struct {
 	IsWrite bool
 	// IsRun is true if the operation is a Run, which is a command that the leader executes.
 	IsRun bool
-	// IsTrial is true for a wake-up that is first sent as a read; see trials.go. IsWrite is set too.
+	// IsTrial is true for a script that may write, but is first sent as a read. IsWrite and Wakeup are set too.
 	IsTrial bool
 	// Copied is set by Add if it has encoded the operations into a frame. The caller may then reuse them.
 	Copied bool
@@ -45,8 +46,8 @@ type Part struct {
 	StaysApart bool
 	// MayPublish is true for a wake-up that may send messages. Those must not overtake earlier ones.
 	MayPublish bool
-	// Wakeup is the kind of wake-up, or "" if the part wakes no other client. Wake-ups of the same kind need not wait
-	// for each other; see wakeups.go.
+	// Wakeup is "" unless the part is a wake-up: a command that can wake other clients, such as LPUSH. It then names the
+	// kind. A wake-up waits for earlier writes, but not for wake-ups of the same kind.
 	Wakeup string
 	// Roams is not "" if the part may use keys that it does not name. Parts with the same value need not wait for each
 	// other; see roaming.go.

@@ -21,8 +21,9 @@ const (
 	mergeSourceBytesMax = 2 << 20
 )
 
-// Request is a batch of parts that is submitted as one message. The caller may set options of Message, such as its
-// timeout. It must not change the other fields, unless their comments say so.
+// Request is a batch of parts (the operations of Redis commands) that is submitted to the cluster as one message. It is
+// either a frame, which holds small commands for one Raft group as bytes, or a list of operations. The caller may set
+// options of Message, such as its timeout. It must not change the other fields, unless their comments say so.
 type Request struct {
 	Message flotillav1.Request
 	// Owner belongs to the caller; see Options.NewRequest.
@@ -30,7 +31,7 @@ type Request struct {
 
 	Shards  []shardmap.ShardID
 	IsWrite bool
-	// IsRun is true if all operations are Runs.
+	// IsRun is true if all operations are Runs, which are Redis commands that the leader executes.
 	IsRun bool
 	Size
 	// DroppedBytes is the size of a response that was dropped for lack of memory, or 0 if none was dropped.
@@ -51,9 +52,9 @@ type Request struct {
 	merging
 	links
 	combining
-	// isWakeup is true if the parts are wake-ups.
+	// isWakeup is true if the parts are commands that can wake other clients, such as LPUSH.
 	isWakeup bool
-	// hasTrials is true if a part has Part.IsTrial.
+	// hasTrials is true if a part is a script that may write, but is first tried as a read.
 	hasTrials bool
 	// mayPublish is true for a transaction with a part that may publish.
 	mayPublish bool

@@ -8,8 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// sendAgain arranges for items of r that have had no effect to be sent again, as operations. They keep their position,
-// so no later command overtakes them. Either r itself waits for memory, or r ends and new requests replace it.
+// sendAgain retries items (the commands in request r) that have had no effect: the group has refused them, their request was
+// invalid, their response was dropped for lack of memory, or a script that was tried as a read must write. They keep their
+// position, so no later command overtakes them. Either r itself waits for memory, or r ends and new requests replace it.
 func (p *Pipeline) sendAgain(r *Request, items []item, a *Answer, out *Output) {
 	r.unframe()
 	switch {
