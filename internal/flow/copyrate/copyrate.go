@@ -1,8 +1,7 @@
 // Package copyrate limits the bytes per second of the copies of shards and replicas.
 //
-// A copy has two parts. The data that existed when it began waits for the rate. The changes that clients have made
-// since cannot wait, because the copy would never catch up with them. They count all the same, and the data of other
-// copies waits in their place.
+// A copy's data, which existed when it began, waits for the rate. The changes that clients have made since do not wait,
+// because the copy would never catch up. But they use up the rate too, and so delay the data of other copies.
 package copyrate
 
 import (
@@ -27,10 +26,9 @@ type Limiter struct {
 	// Burst is how much unused time is saved up. It makes up for callers that continue later than they may.
 	Burst time.Duration
 
-	// allPaidAt is when the rate has covered all bytes that were counted, and dataPaidAt is when it has covered the data
-	// alone.
+	// allPaidAt is when a transfer at the rate would finish all counted bytes. dataPaidAt is the same for the data alone.
 	allPaidAt, dataPaidAt time.Time
-	// shareDueAt is when the guaranteed share has covered the data.
+	// shareDueAt is the same for the data at its guaranteed share of the rate.
 	shareDueAt time.Time
 	waits      pace.Waits
 }

@@ -7,6 +7,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
+// This file decides how long each step of background work, such as a copy or a backup, must wait. A node divides its rate
+// among all nodes that cause work on it, including itself. Nodes exchange their loads and limits in their pings.
+
 const (
 	// waitMax limits a single wait, however large a step is and however many jobs wait. So callers keep their timeouts.
 	waitMax = 2 * time.Second
@@ -34,7 +37,7 @@ type Signal struct {
 
 // account is the work that this node causes at one node.
 type account struct {
-	// freeAt is when the rate has covered all work so far.
+	// freeAt is when all work booked so far would end at the allowed rate. The next work may begin then.
 	freeAt time.Time
 	// spent is the work since the last step, and load is its recent rate.
 	spent Cost
@@ -108,8 +111,8 @@ func (b *budget) hasClients(now time.Time) bool {
 // used returns the rate of all work on this node.
 func (b *budget) used() Rate { return b.own.load + b.peerLoad }
 
-// limitFor returns the rate for one node, this or another, that now causes the given load here. It gets what the others
-// leave, and at least an equal part.
+// limitFor returns the rate that one node, this or another, may use here. load is what it uses now. It gets what the others
+// leave, and at least an equal part. Without clients the result is 0, which means unlimited.
 func (b *budget) limitFor(now time.Time, load Rate) Rate {
 	if !b.hasClients(now) {
 		return 0

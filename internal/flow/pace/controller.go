@@ -8,8 +8,8 @@ const (
 	// startRate is the rate when work or clients have just appeared, so that nothing is known yet.
 	startRate = 8 * Floor
 
-	// The processors count as scarce if wake-ups were overdue for more than 1/latePart of the time. A tenth doubles the
-	// p99 of clients during a drain. A thirtieth takes two thirds of its speed.
+	// The processors count as scarce if wake-ups were overdue for more than 1/latePart of the time. With 10, a drain doubles
+	// the p99 latency of clients. With 30, the drain loses two thirds of its speed.
 	latePart = 20
 	// The disk counts as overloaded if a sync takes slowSyncFactor times as long as usual, plus syncSlack. The slack
 	// keeps the noise of a fast disk from counting.
@@ -36,7 +36,8 @@ type sample struct {
 	syncTime time.Duration
 }
 
-// controller decides the rate of a node. It is pure.
+// controller sets the rate of a node's background work, such as copies and backups, so that clients do not suffer. It cuts
+// the rate if goroutines wake up late or syncs of the log are slow, and otherwise raises it. It is pure.
 type controller struct {
 	// rate is the limit while there are clients. It is at least Floor.
 	rate Rate
@@ -49,7 +50,8 @@ type controller struct {
 
 func newController() controller { return controller{rate: startRate} }
 
-// step adjusts the rate.
+// step adjusts the rate. Strain is the measured delay divided by the tolerated one. Above 1 it cuts the rate by a quarter,
+// and above 3 by half, but never in two consecutive steps.
 func (c *controller) step(s sample) {
 	if !s.hasClients {
 		c.rate = startRate

@@ -6,7 +6,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Stage is a kind of work that a copy of a shard or of a replica causes at a node.
+// Stage is a kind of work that a copy of a shard or of a replica causes at a node. Such work normally slows down for
+// clients. With the setting copy-min-rate, an operator gives it a minimum rate, which this file calls a floor.
 type Stage int
 
 // Each stage has its own floor, so a node that takes part in several stages keeps the minimum rate in each.
@@ -24,7 +25,7 @@ const (
 	stageCount
 )
 
-// ParkedSnapshotsMax is how many held snapshots a multiraft.Host keeps open, in addition to those that it is sending. Its
+// ParkedSnapshotsMax is how many paused snapshot transfers a multiraft.Host keeps open, in addition to the running ones. Its
 // transport must allow that many more.
 const ParkedSnapshotsMax = 8
 
@@ -35,7 +36,7 @@ const floorCredit = 100 * time.Millisecond
 // no minimum.
 type copyFloors struct {
 	bytesPerSecond int64
-	// freeAt is when each stage's floor has covered all of its work so far.
+	// freeAt is when each stage's work so far would end at the rate of its floor.
 	freeAt [stageCount]time.Time
 }
 

@@ -18,7 +18,8 @@ const (
 	lateSlack = time.Millisecond
 )
 
-// Pacer holds the budget of one node. All methods may be called concurrently. A nil *Pacer never waits.
+// Pacer throttles a node's background work, such as copies and backups, while the node has clients. Each job calls Spend for
+// each of its steps, and all share one rate, the budget. Methods may be called concurrently. A nil *Pacer never waits.
 type Pacer struct {
 	// hasRequest is true if a request has arrived since the method lock last looked.
 	hasRequest atomic.Bool

@@ -18,7 +18,8 @@ const (
 	receiveFactor = 8
 )
 
-// conn is a TCP connection of a pool.
+// conn is a TCP connection whose kernel buffers are sized by a Pool. It measures its own throughput. If it needs more than
+// the base size that every socket gets, it borrows memory from the pool's ledger, which keeps the accounts.
 type conn struct {
 	net.Conn
 	pool      *Pool
@@ -102,8 +103,8 @@ func (c *conn) count(d direction, bytes, factor int) {
 	c.applySizes()
 }
 
-// review adapts the connection to the ledger. The receive buffer may keep up to spareBytes that are not lent to it, for
-// a window that is already announced. review returns how many it keeps.
+// review resizes the buffers, given what the kernel holds in each direction. A receive buffer cannot shrink below a window
+// that is already announced, so it may exceed its loan by up to spareBytes. review returns that excess.
 func (c *conn) review(held [directions]int, now time.Time, spareBytes int) (keptBytes int) {
 	p := c.pool
 	p.mu.Lock()

@@ -47,7 +47,9 @@ type buffer struct {
 	neededAt time.Time
 }
 
-// ledger decides the sizes of buffers. It makes no system calls, and is not safe for concurrent use.
+// ledger divides a Pool's limit of kernel memory among the buffers of its sockets. Every socket gets a base size. Half of
+// the limit is lent to busy sockets on top of that, in shares that are proportional to their round-trip times. It makes no
+// system calls, and is not safe for concurrent use.
 type ledger struct {
 	limit   int
 	sockets int
@@ -94,7 +96,7 @@ func (l *ledger) borrow(b *buffer, d direction, wanted int, roundTrip time.Durat
 	}
 }
 
-// review takes back what others need of a buffer that now holds the given number of bytes.
+// review shrinks a buffer to its share if memory is short. held is the number of bytes that it holds now.
 func (l *ledger) review(b *buffer, d direction, held int, now time.Time) {
 	if now.Sub(b.neededAt) > needTime {
 		l.setWeight(b, 0)

@@ -19,8 +19,8 @@ const (
 	reviewPauseMax = time.Second
 )
 
-// Pool shares an amount of the kernel's memory between sockets. Its methods may be called concurrently. It needs no
-// Close, because its timer stops once its sockets are idle.
+// Pool limits the kernel memory of a node's TCP sockets. It measures them in periodic reviews, and resizes their buffers.
+// Its methods may be called concurrently. It needs no Close, because its timer stops once its sockets are idle.
 type Pool struct {
 	excess atomic.Int64
 	// isReviewDue is true while the timer for the next review runs.

@@ -12,7 +12,7 @@ import (
 // A user's limits are stored as two rules, which Redis does not have. User.Rules leaves them out, and the rule "reset"
 // keeps them. So tools that manage users through the ACL commands neither see nor remove them.
 //
-// The functions here are no methods, because User and Users are public.
+// The functions here are not methods, because User and Users are part of the public API.
 
 // The names of the rules for limits. A rule has the form NAME=NUMBER.
 const (

@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/glob"
 )
 
-// Selector is a set of commands, with the databases, keys and channels on which they may work.
+// Selector is one set of a user's Redis ACL rules: commands, with the databases, keys and channels that they may use.
 type Selector struct {
 	commands commandRules
 	// databases has a bit set for each allowed database.

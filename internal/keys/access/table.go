@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Table is an immutable snapshot of all users.
+// Table is an immutable snapshot of all users and their ACL rules. A node builds it from the shard map, and authenticates
+// its clients against it.
 type Table struct {
 	// Revision is the revision of the shard map in which the users last changed.
 	Revision uint64
@@ -100,9 +101,9 @@ func (t *Table) Accepts(u *User, p Password) bool {
 	return u.NoPass && (u.Name != Default || !t.Enforced || !t.IsDefaultGuarded())
 }
 
-// IsDefaultGuarded reports whether no certificate becomes Default by its common name, nor by the rule nopass if rights are
-// enforced. That user exists with that rule from the start, so neither shows what an operator wants. Below feature level 9,
-// any change of the user ends this protection.
+// IsDefaultGuarded reports whether no certificate may log in as Default: neither by its common name, nor, if rights are
+// enforced, by the rule nopass. Every cluster starts with that user and that rule, so they are no sign of an operator's
+// intent. Below feature level 9, any change of the user ends this protection.
 func (t *Table) IsDefaultGuarded() bool {
 	return len(t.nodeNames) > 0 || t.Stored(Default).Revision == 0
 }

@@ -25,8 +25,8 @@ type entry struct {
 	queue *list.List
 }
 
-// memory holds the positions of a node's cursors. An entry stays until the scan's next cursor is used, so a client that
-// has lost a reply can repeat the step.
+// memory maps the SCAN cursors that a node has issued to their positions, because a key's name does not fit into a cursor.
+// An entry stays until the scan's next cursor is used, so a client that has lost a reply can repeat the step.
 type memory struct {
 	mu    sync.Mutex
 	byKey map[uint64]*list.Element

@@ -32,8 +32,9 @@ type Scan struct {
 // Position is where a scan continues.
 type Position struct {
 	shardscan.Place
-	// Share is nil if the scan covers all keys. Otherwise it describes the part that one node reports at its finder port.
-	// Only that port of that node can continue such a scan. Anywhere else, it starts over and covers all keys.
+	// Share is nil if the scan covers all keys. Otherwise it describes the part that one node reports at its finder port,
+	// the port for Redis Cluster clients. Only that port of that node can continue such a scan. Anywhere else, it starts
+	// over and covers all keys.
 	Share any
 }
 
@@ -46,7 +47,9 @@ type Peers interface {
 	HandleCursors(find func(key uint64) *flotillav1.Cursor)
 }
 
-// Table issues the cursors of a node. It is safe for concurrent use.
+// Table issues and resolves a node's SCAN cursors. A cursor is a number that holds a shard. The issuing node remembers the
+// next key's name, and other nodes ask it. If the name cannot be found, the cursor is lost, and the scan repeats that shard.
+// A Table is safe for concurrent use.
 type Table struct {
 	peers  Peers
 	memory memory

@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// fieldTree is a tree that maps names to values. It is ordered by scan position, which is a hash of the name; see
-// scanPosition.
+// fieldTree is the B-tree in which a large hash, set or sorted set looks up its names. It is ordered by a hash of the name,
+// the scan position, so that the cursors of HSCAN and its relatives stay valid while the collection changes.
 type fieldTree struct{ *tree }
 
 // positionBytes is how many leading bytes of the scan position precede a name in its tree key. Ties are ordered by

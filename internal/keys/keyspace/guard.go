@@ -6,7 +6,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 )
 
-// Guard decides which keys a command may use. Its methods take stored names.
+// Guard applies a user's access rules to the keys that a program (a Redis command, transaction or script) uses in a Space.
+// Its methods take stored names, which include the database.
 type Guard interface {
 	// Shows reports whether the key may appear in a listing.
 	Shows(name []byte) bool

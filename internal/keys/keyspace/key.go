@@ -5,7 +5,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 )
 
-// Key is the in-memory state of a key in a Space. Callers must not modify the slices that its methods return.
+// Key is the in-memory state of a key in a Space. It is loaded on first use, and tracks what each program (a Redis command,
+// transaction or script) has read and changed, so that the changes can be committed or undone. A large value is split into
+// pages, which are Keys too. Callers must not modify the slices that its methods return.
 type Key struct {
 	space *Space
 	// name is the stored name, which includes the database.
@@ -324,8 +326,8 @@ func (k *Key) CopyTo(dst *Key) {
 	dst.space.workBytes += len(k.body)
 }
 
-// isOwned reports whether a key, which must be loaded, ends with its owner. A program may have chosen an expiry that is
-// a mark by chance, so the owner must exist.
+// isOwned reports whether a key, which must be loaded, is deleted when its client.Owner ends. Such a key has a special
+// expiry, a mark. A client may have chosen such an expiry by chance, so the owner must exist too.
 func (k *Key) isOwned() bool {
 	s := k.space
 	number, isMark := ownership.OfMark(k.name, k.expires)

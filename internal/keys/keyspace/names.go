@@ -6,7 +6,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 )
 
-// Lister is a Source that can list keys.
+// Lister is a Source that can list keys, which KEYS, SCAN and FLUSHDB need in a transaction or script. If a listing is not
+// loaded yet, Space.Unlisted asks for it, and the caller runs the commands again.
 type Lister interface {
 	// List returns the stored names of all keys with a prefix, as of some time after the program was sent. known is
 	// false if the source has not listed them yet.

@@ -2,7 +2,8 @@ package keyspace
 
 import "slices"
 
-// Reference names a page that must exist.
+// Reference names a page that must exist. A page is a part of a large collection, stored in a record of its own. The checks
+// for damage follow references to find values that lack a page.
 type Reference struct {
 	Number uint32
 	// Kind is KindPage or KindRawPage.

@@ -13,8 +13,8 @@ import (
 // command. Redis also returns a hash of up to 512 fields in one page, and some applications read only the first page.
 const scanPageMin = 512
 
-// scan visits a page of a collection's elements, about count of them, and returns the cursor of the next
-// page, or 0 at the end.
+// scan implements HSCAN, SSCAN and ZSCAN for a collection that is stored in one record. It visits about count elements, and
+// returns the cursor of the next page, or 0 at the end.
 func scan[T any](elements []T, name func(T) []byte, cursor uint64, count int, visit func(T)) (next uint64) {
 	fitsFirstPage := cursor == 0 && len(elements) <= count
 	if len(elements) <= scanPageMin || fitsFirstPage {
@@ -57,8 +57,8 @@ func cursorAt(position uint64) uint64 { return position>>cursorShift<<cursorShif
 // ShortCursor returns the form of a collection's cursor that fits into 31 bits.
 func ShortCursor(cursor uint64) uint64 { return cursor >> cursorShift }
 
-// StartCursor returns a cursor other than 0 that leads to the beginning of a collection. The short one is 1, at which no
-// page ends. Release 0.8.0 would skip the lowest position there, so it gets a long one.
+// StartCursor returns a cursor other than 0 that leads to the beginning of a collection. That is 1, at which no page ends.
+// Below feature level 9, a node may skip the lowest position for 1, so the result is longStartCursor.
 func StartCursor(level uint32) uint64 {
 	if level < protocol.Level9 {
 		return longStartCursor

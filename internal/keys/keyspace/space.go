@@ -52,7 +52,8 @@ type Source interface {
 	Load(name []byte) (s Stored, known bool, err error)
 }
 
-// Space caches the keys on which commands run, and buffers their changes.
+// Space caches the keys on which Redis commands run, and buffers their changes for the caller to commit. It runs one program
+// (a command, transaction or script) at a time. Large values are split into pages, which it loads like keys.
 type Space struct {
 	source Source
 	// newID generates the IDs of values that have pages.

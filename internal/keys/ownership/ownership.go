@@ -8,7 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 )
 
-// ID identifies an owner.
+// ID identifies an owner: a client's lease whose keys are deleted when it ends, as with a lease in etcd. This file defines
+// the names of an owner's hidden records, and the commands that clients and nodes send for it.
 type ID string
 
 const (
@@ -52,7 +53,7 @@ func (id ID) Complete(ttlMs int64, user string) ID {
 	return id[:ttlOffset] + ID(fmt.Sprintf("%0*x%s", ttlDigits, ttlMs, user))
 }
 
-// Number returns the owner's number.
+// Number returns the owner's number, which its keys carry in a special expiry time, their mark.
 func (id ID) Number() Number {
 	// Every ID has valid digits.
 	n, _ := strconv.ParseUint(string(id[1:tagBytes-1]), 16, numberBits)

@@ -10,6 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
+// This file builds the requests that scan many shards, and splits their responses. A run is a list of shards of one group
+// that share a request. The response has a page of keys for each shard, or one merged page for all of them.
+
 // runsMin limits a run to 1/runsMin of all shards, so that a large scan has enough requests to keep the nodes busy.
 const runsMin = 64
 

@@ -9,6 +9,9 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
+// This file turns the sums of a Tally into the rows of "flotilla usage". It picks the key prefixes that are worth listing,
+// and gives each figure a margin of error, because most come from random samples (draws).
+
 const (
 	// A nested prefix with many siblings is listed only if it has shareMin of its parent's keys or bytes.
 	shareMin = 0.02
@@ -48,7 +51,8 @@ func (t *Tally) Report(queryPrefix []byte) *flotillav1.UsageReport {
 	return r
 }
 
-// row returns the figures of a node.
+// row returns the figures of a node. A margin is twice the standard error, plus three times what one draw stands for (to
+// cover keys that no draw has met), plus what the node may have missed while it was dropped from the tree.
 func (n *node) row(resolution Amount) *flotillav1.UsageRow {
 	margin := func(sum, variance, resolution, missed float64) uint64 {
 		// The few draws that meet rare, large keys stand for more than the average draw.

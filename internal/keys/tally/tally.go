@@ -23,10 +23,11 @@ const (
 	ClassCount = EtcdClass + 1
 )
 
-// Tally is all that is known about some shards.
+// Tally holds what "flotilla usage" has found in some shards: the number and size of their keys by database and prefix, and
+// the largest keys. Nodes count or sample their shards, and the node that was asked merges their tallies.
 type Tally struct {
 	Tree Tree
-	// Resolutions has, for each class, the largest amount that one draw stands for. It is zero if all keys were read.
+	// Resolutions has, for each class, the most that one random sample stands for. It is zero if all keys were read.
 	Resolutions [ClassCount]Amount
 	KeysRead    uint64
 

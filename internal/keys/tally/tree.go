@@ -63,7 +63,8 @@ type node struct {
 	draw   int
 }
 
-// Tree has sums by database and prefix. The zero value is an empty tree.
+// Tree sums up keys and bytes by database and name prefix, for "flotilla usage". It drops the smallest prefixes to bound its
+// memory. It holds exact counts, or draws: random samples that each estimate all sums. The zero value is empty.
 type Tree struct {
 	root node
 	// nodeCount does not count the root.

@@ -11,7 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/flow/sockets"
 )
 
-// Plug is the machine's network for one start of a node. It implements gossip.Network, and is safe for concurrent use.
+// Plug wraps the network of a node that shares its process with others, as in flotilla dev. Pulling it breaks all
+// connections at once, so the node seems to have been killed. It implements gossip.Network, and is safe for concurrent use.
 type Plug struct {
 	mu sync.Mutex // guards conns
 	// conns holds the open connections. It is nil once the plug is pulled.

@@ -22,9 +22,9 @@ const (
 	drainTime = time.Minute
 )
 
-// Conn is a gRPC connection to one node. It connects on demand. If it cannot, the call
-// fails with the code Unavailable, or with FailedPrecondition if the node has been replaced
-// by one of another cluster.
+// Conn is a gRPC connection to one node. It connects on demand, and replaces its underlying connection, the link, if that
+// breaks. If the node's address does not work, the link is a detour through a server that the user has named. If Conn cannot
+// connect, the call fails with Unavailable, or with FailedPrecondition if the node was replaced by one of another cluster.
 type Conn struct {
 	connector *Connector
 	purpose   Purpose

@@ -50,7 +50,8 @@ type Options struct {
 	Ahead Purpose
 }
 
-// Connector makes the connections of one client. It is safe for concurrent use.
+// Connector makes one client's connections to nodes, directly or through a tunnel. An attempt that is too slow for its
+// caller goes on as a spare, and a later caller may take over its connection (link). It is safe for concurrent use.
 type Connector struct {
 	options     Options
 	network     network

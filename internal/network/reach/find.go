@@ -12,7 +12,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// find connects to a node by its own address or through a server, whichever works first.
+// find connects to a node by its own address or by a detour, whichever works first. A detour leads through a server, which
+// is an address that the user has named. It is needed if the client cannot reach the addresses in the shard map.
 func (c *Connector) find(ctx context.Context, target Target, p plan) (*link, error) {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()

@@ -24,7 +24,8 @@ const (
 	targetsMax = 4096
 )
 
-// history remembers which routes have worked, and decides which ones to try.
+// history remembers how a client has reached each node: directly, or by a detour through a server that the user has named.
+// From that it plans the next attempt, and the backoff between requests for tunnels.
 type history struct {
 	mu      sync.Mutex // mu guards the fields below.
 	targets map[Target]targetHistory

@@ -16,7 +16,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// link is one established connection. It never reconnects.
+// link is one established gRPC connection, whose other end has been asked which node it is. It never reconnects: a Conn
+// replaces a broken link. In this file, a server is an address that the user has named, where any node may respond.
 type link struct {
 	cc *grpc.ClientConn
 	// tunnel carries the connection, or is nil.

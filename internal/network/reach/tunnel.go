@@ -12,6 +12,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
+// A tunnel carries a client's connection to a node that it cannot dial, inside a gRPC stream to another node.
+
 // PieceBytes is the most data that a message of a tunnel carries.
 const PieceBytes = 32 << 10
 

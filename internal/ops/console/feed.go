@@ -18,7 +18,7 @@ const (
 	revisionsKept = 30
 )
 
-// feed polls the cluster while there are listeners, and publishes the changes to them.
+// feed polls the cluster while browsers show the web page, and sends these listeners the changes as JSON merge patches.
 type feed struct {
 	options Options
 

@@ -27,7 +27,8 @@ func historyFrom(history map[int64]Sample) int64 {
 	return max(1, last-lateMs)
 }
 
-// historyOf sums the samples of all nodes by interval, and merges them into the previous history.
+// historyOf returns the last hour of request rates and latencies for the web page. It sums the recent samples of all nodes
+// by interval, and merges them into the previous history.
 func historyOf(recent []*flotillav1.Requests, before map[int64]Sample, now time.Time) map[int64]Sample {
 	oldest := now.UnixMilli() - historyMs
 	sums := make(map[int64]*flotillav1.Requests)

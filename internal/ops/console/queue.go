@@ -13,7 +13,8 @@ import (
 // copiesPerStageMax limits the copies that the page lists for each stage.
 const copiesPerStageMax = 50
 
-// Queue is the queue of all copies. Every count of copies on the page comes from it, so that they agree.
+// Queue is what the web page shows of the transfers of shards and replicas (copies) that run, wait, or are forecast by the
+// planner. Every count of copies on the page comes from it, so that they agree.
 type Queue struct {
 	// Text sums up the queue. It is empty if the queue is empty.
 	Text     string      `json:"text,omitempty"`

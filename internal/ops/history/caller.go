@@ -16,7 +16,8 @@ type Conn interface {
 	Do(ctx context.Context, ops []Op) []error
 }
 
-// Caller is a client with a connection of its own.
+// Caller is a client of the linearizability test that has a connection of its own, such as one to a Redis port. It sends
+// random operations, some of them in pipelines, and Record keeps their responses for Check.
 type Caller struct {
 	Conn Conn
 	// OnlyReads is true if the caller never writes. At a node that is cut off, a caller that writes soon waits for a
@@ -25,7 +26,7 @@ type Caller struct {
 }
 
 const (
-	// pipelineEvery is the average number of requests of which one is a pipeline. The others are single operations.
+	// On average, one request in pipelineEvery is a pipeline. The others are single operations.
 	pipelineEvery = 5
 	// pipelineKeysMax limits the keys of a pipeline, which has two operations on each.
 	pipelineKeysMax = 3
@@ -33,7 +34,7 @@ const (
 	failurePause = 100 * time.Millisecond
 )
 
-// hashSlots returns the number of key slots that hold hashes. They follow the slots of Plan.Keys.
+// hashSlots returns how many of the test's keys are hashes. A slot is the index of a key; these follow those of Plan.Keys.
 func (p Plan) hashSlots() int { return (p.Keys + 3) / 4 }
 
 // call runs the caller with the given index.

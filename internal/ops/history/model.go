@@ -19,11 +19,11 @@ type keyState struct {
 // modelState is a key and the progress of the pipelines that use it.
 type modelState struct {
 	key keyState
-	// halfDone has the bit of each caller whose pair has taken effect only in its first operation.
+	// A pair is two operations on the key in one pipeline. halfDone has a bit for each caller that is between the two.
 	halfDone uint64
 }
 
-// model is the model of a single key.
+// model returns the sequential specification of one key, against which porcupine checks a history for linearizability.
 func model() porcupine.Model {
 	return porcupine.Model{
 		Init: func() any { return modelState{} },

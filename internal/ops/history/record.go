@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 )
 
-// Plan says what to record.
+// Plan describes a linearizability test. Record runs its clients against a few shared keys, and returns the History of their
+// operations, which Check then verifies.
 type Plan struct {
 	// Clients is the number of concurrent clients of the store.
 	Clients int

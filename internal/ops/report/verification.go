@@ -38,7 +38,8 @@ func brokenLoss(broken *flotillav1.BrokenValues) Loss {
 		Commands: []string{fmt.Sprintf("flotilla verify --group %d", broken.Group)}}
 }
 
-// groupLosses returns the losses that concern replicas.
+// groupLosses returns the groups whose damaged replicas cannot be repaired. The default advice is to restore a backup. The
+// switch looks for a milder way: trusting one of the replicas that disagree, or recovering from a damaged one.
 func groupLosses(s *flotillav1.ClusterStatus) []Loss {
 	groups := s.GetGroups()
 	return ConvertAll(s.GetVerification().GetLosses(), func(reported *flotillav1.Loss) Loss {

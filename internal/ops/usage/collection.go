@@ -36,7 +36,8 @@ const (
 	reasonMoving   = "they are moving, or lost"
 )
 
-// collection collects the samples for one report.
+// collection gathers one report of "flotilla usage". It asks the leader of each group to sample the keys of its shards, and
+// merges the results. It asks again for shards that were not counted, for example because they have moved.
 type collection struct {
 	server *Server
 	query  *flotillav1.GetUsageRequest

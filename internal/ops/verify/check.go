@@ -16,7 +16,8 @@ import (
 // node's files for the group, or all its files if group is 0.
 type target struct{ node, group uint64 }
 
-// check is one call, with the outcome of its latest attempt.
+// check is one task of "flotilla verify": a node reads its files, or a group compares its replicas. It may take several
+// attempts, and holds the outcome of the latest.
 type check struct {
 	target
 	// trustedNode is the node whose replica wins if no majority agrees, or 0. It comes from Options.TrustedNode.
@@ -30,8 +31,8 @@ type check struct {
 	// missedNodes lists the nodes that the latest attempt could not check. noteReplica clears it, so that skipIfFutile
 	// does not skip a check that has to prove a repair.
 	missedNodes []uint64
-	// newNodes lists the nodes whose replicas the latest attempt could not check, and did not have to. They were no voters
-	// when it began.
+	// newNodes lists the nodes whose replicas the latest attempt could not check, and did not have to, because they were not
+	// voters yet when it began.
 	newNodes []uint64
 	// took is the duration of the latest attempt.
 	took time.Duration

@@ -12,6 +12,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
+// This file evaluates the checks of "flotilla verify". A check is repeated (is due) if it has missed a replica, or has found
+// damage. The cluster repairs the damage, and a later check must show that it is gone.
+
 var errNotRun = errors.New("it appeared at the end of the checks")
 
 // damageKey names a replica, or a file of a node.

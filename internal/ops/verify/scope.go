@@ -9,6 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
+// This file decides which nodes and groups "flotilla verify" checks, from its options and the cluster's latest status.
+
 // node returns a node of the latest status, or nil.
 func (r *run) node(id uint64) *flotillav1.NodeStatus {
 	if i := slices.IndexFunc(r.status.Nodes, func(n *flotillav1.NodeStatus) bool { return n.Node.GetId() == id }); i >= 0 {

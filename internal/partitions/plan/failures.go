@@ -5,7 +5,9 @@ import (
 	"slices"
 )
 
-// This file keeps the history. It decides whether a failure is a worker's or a partition's.
+// This file records failures to open (load) a partition, and decides whether the worker or the partition is at fault. A
+// worker that fails rests: for a while it gets only what no other can take. A partition whose load has killed two serving
+// workers is parked: it is opened only for a trial. Newcomers, which have not tried a load yet, share one backoff.
 
 const (
 	// troublesMax keeps the history at about 200 KB. Further partitions that fail stay where they are until it has room.

@@ -8,7 +8,8 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// planner holds the working state of one step.
+// planner holds the working state of one Step, which assigns the partitions of an application (see client/partition) to its
+// worker processes. An order tells a worker to give a partition away. A sick partition is one that seems to fail anywhere.
 type planner struct {
 	clock
 	wishes  Wishes
@@ -59,7 +60,7 @@ type worker struct {
 	// affinity is a hash of the set's name and the worker's. It decides ties, and so spreads small sets.
 	affinity   uint64
 	isDraining bool
-	// hasRest is true if the worker rests, or has not passed the trial after its rest.
+	// isResting is true during the backoff after a failure. hasRest stays true until the worker passes a trial load.
 	hasRest, isResting bool
 
 	// held counts the partitions that the worker owns or is about to get.
@@ -81,7 +82,7 @@ func (w *worker) isNewcomer() bool { return w.report.Loads == 0 && !w.hasRest }
 // room returns how many more partitions the worker may own.
 func (w *worker) room() int { return cmp.Or(w.report.MaxPartitions, math.MaxInt32) - w.held }
 
-// compareCosts compares what m partitions are to worker a with what n are to worker b.
+// compareCosts compares m partitions at worker a with n at worker b, each divided by the worker's weight.
 func compareCosts(a *worker, m int, b *worker, n int) int {
 	return cmp.Compare(int64(m)*int64(b.report.Weight), int64(n)*int64(a.report.Weight))
 }

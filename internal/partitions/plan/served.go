@@ -5,13 +5,15 @@ import (
 	"slices"
 )
 
-// This file moves partitions that their owners could go on serving. Each move makes calls wait, so a worker gets them in
-// rounds: at most its window at once, and the next ones when it has opened those.
+// This file moves partitions between live workers, for balance, drains and an operator's pins. Each move makes calls wait,
+// so a worker gets partitions in rounds: at most as many as it can load at once (its window), and more when it has opened
+// those. A newcomer, which has not tried a load yet, first gets a single one as a trial. The brake pauses moves if moved
+// partitions keep failing.
 
 // movedMax is how many moved partitions in a row may open nowhere, until moves are braked.
 const movedMax = 3
 
-// takes reports whether a worker gets a share at present.
+// takes reports whether a worker may get partitions now: it wants them, and is in no backoff after a failure.
 func (p *planner) takes(w *worker) bool {
 	return w.stays() && !w.isResting && (!w.isNewcomer() || p.isOver(p.history.Newcomers))
 }
@@ -115,8 +117,8 @@ func (r *round) move(id int, to *worker) (hasMoved bool) {
 	return true
 }
 
-// tryParked lets a worker open a parked partition: the one that an operator has named, or an empty newcomer, whose death
-// would stop nothing else.
+// tryParked retries the partitions that are parked because loading them has killed workers. It picks the worker that an
+// operator has named, or an empty newcomer, whose death would stop nothing else.
 func (r *round) tryParked() {
 	for _, id := range r.troubled() {
 		t, pt := r.history.Troubles[id], r.partitions[id]

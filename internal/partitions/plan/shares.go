@@ -2,15 +2,16 @@ package plan
 
 import "cmp"
 
-// share is a worker's part in the computation of shares.
+// share is the number of partitions that a worker should have, in proportion to its weight, while it is being computed.
 type share struct {
 	*worker
 	// size is the share so far. It stays between sizeMin and sizeMax.
 	size, sizeMin, sizeMax int
 }
 
-// shares returns the load that each worker should have in the end. It starts from the present loads, so that few
-// partitions move. Workers that leave or are being drained get 0. Others keep their load unless takes is true for them.
+// shares returns how many partitions each worker should have, which is the goal of balancing. It starts from the present
+// numbers (loads), so that few partitions move, and ignores sick ones, which seem to fail anywhere. Workers that leave or
+// are being drained get 0. Others keep their load unless takes is true for them.
 func (p *planner) shares(takes func(*worker) bool) map[*worker]int {
 	pinned := make(map[*worker]int)
 	for id := range p.wishes.Pins {
@@ -81,8 +82,8 @@ func compareShares(a *share, m int, b *share, n int) int {
 	return cmp.Compare(b.affinity, a.affinity)
 }
 
-// isWorthMoving reports whether the receiver ends below where the giver began. An empty worker also wins a tie by its
-// affinity. Otherwise the oldest worker would keep the only partition of each of its sets.
+// isWorthMoving reports whether the receiver would have less for its weight than the giver has now. An empty worker also
+// wins a tie by its affinity, a hash. Otherwise the oldest worker would keep the only partition of each of its sets.
 func isWorthMoving(from, to *share) bool {
 	if to.size == 0 {
 		return compareShares(to, 1, from, from.size) < 0

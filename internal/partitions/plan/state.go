@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// State is all that a set stores, except for its leases and fences.
+// State is the input of Step: what the cluster stores about a set, except for its leases and fences. A set is the partitions
+// of an application, with the worker processes that own them (see client/partition). A worker loads a partition to open it.
 type State struct {
 	// Set is the name of the set.
 	Set   string
@@ -123,7 +124,8 @@ type Trouble struct {
 	// Victims has the last of those workers that served other partitions.
 	Victims  []ProcessID `json:"victims,omitempty"`
 	IsParked bool        `json:"parked,omitempty"`
-	// TriedBy is the worker that may open a parked partition. IsForced is true if a new pin has asked for such a trial.
+	// TriedBy is the worker that may open a parked partition, one that has killed workers. IsForced is true if a new pin has
+	// asked for such a trial.
 	TriedBy  ProcessID `json:"triedBy,omitempty"`
 	IsForced bool      `json:"forced,omitempty"`
 	// Next is the wait for the next trial at another worker. For a suspect, it is the time in which it is loaded singly.

@@ -13,7 +13,8 @@ type Result struct {
 	Wake Millis
 }
 
-// Step returns what a worker should write. It does not change its arguments.
+// Step decides which worker processes own the partitions of an application (see client/partition). It returns the next table
+// for the worker self to write, with orders that tell owners to give partitions away. It does not change its arguments.
 func Step(s State, self Self, now Millis) Result {
 	p := &planner{clock: clock{now: now, ttl: self.TTL}, wishes: s.Wishes, history: s.History.clone(), number: s.Version + 1}
 	old := p.afterDepartures(s, self)

@@ -14,7 +14,7 @@ func MillisOf(d time.Duration) Millis { return Millis((d + time.Millisecond - 1)
 // Duration converts a duration.
 func (m Millis) Duration() time.Duration { return time.Duration(m) * time.Millisecond }
 
-// Head is what a table says about the whole set. Release 0.6.0 stored only Partitions.
+// Head is what a table says about the whole set. A stored head may have only Partitions.
 type Head struct {
 	// Partitions is the number of partitions, or 0 if no worker has ever joined.
 	Partitions int `json:"partitions"`
@@ -26,7 +26,8 @@ type Head struct {
 	Lost []uint64 `json:"lost,omitempty"`
 }
 
-// Table says which worker owns which partitions. Its methods do not change their receiver.
+// Table says which worker process owns which partitions of an application's set (see client/partition). Step computes it,
+// and workers and their callers follow it. Its methods do not change their receiver.
 type Table struct {
 	Head
 	// Workers is sorted by rank. No partition occurs twice.
@@ -46,8 +47,8 @@ type Entry struct {
 	// Partitions is in the order in which the worker got them.
 	Partitions []int `json:"partitions"`
 
-	// Aside is true if the worker stays, and has set Leaving only to get no share. Only releases 0.7.0 and 0.8.0 store it,
-	// in a table that is not planned.
+	// Aside is true if the worker stays, and has set Leaving only to get no partitions. This package never sets it, and it
+	// occurs only in a stored table that is not planned.
 	Aside bool `json:"aside,omitempty"`
 	// Orders lists the partitions that the worker must close. They are its own until it confirms that.
 	Orders []Order `json:"orders,omitempty"`

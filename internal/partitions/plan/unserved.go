@@ -5,7 +5,9 @@ import (
 	"slices"
 )
 
-// This file finds owners for partitions that nobody serves. Moving them costs no call, so it is not paced.
+// This file finds workers for the partitions that nobody serves, because they have no owner or it cannot open them. Moving
+// them interrupts no call, so it is not paced. A suspect is a partition that a worker was loading when it died. A sick one
+// has failed on two workers, or is parked (left unopened) because it has killed them.
 
 // fitness orders the workers for a partition that nobody serves, from the best to the worst.
 type fitness int
@@ -69,7 +71,8 @@ func (p *planner) assignOwnerless(receivers map[int]string) {
 	}
 }
 
-// moveUnserved orders partitions away from workers that cannot open them.
+// moveUnserved orders partitions away from workers that cannot open them. A partition moves at once if its owner drains, or
+// if it is not sick and the best other worker has not failed on it. A sick one that is not parked waits for its backoff.
 func (p *planner) moveUnserved() {
 	for _, id := range p.troubled() {
 		t, pt := p.history.Troubles[id], p.partitions[id]

@@ -15,8 +15,8 @@ import (
 // LeaseReadsMax limits how many leases are read at once.
 const LeaseReadsMax = 32
 
-// ConflictError means that the entries of a table can be decoded, but give a partition to two workers, or name one that the
-// set lacks. That happens if an old entry returns. It matches client.ErrInvalid.
+// ConflictError means that the stored table of a set of partitions, with an entry for each worker, gives a partition to two
+// workers, or names one that the set lacks. That happens if an old entry is restored. It matches client.ErrInvalid.
 type ConflictError struct {
 	set Set
 	// Key is that of an entry with such a partition.
@@ -49,8 +49,8 @@ func (e *ConflictError) Error() string {
 // Unwrap returns client.ErrInvalid.
 func (e *ConflictError) Unwrap() error { return client.ErrInvalid }
 
-// Repair returns the write that deletes the entries whose leases have ended, and the keys of these. Any worker may send that
-// write at any time. There are none if all workers of the table are alive.
+// Repair returns the write that deletes the entries of workers whose leases have ended, and the keys of those entries. Any
+// worker may send that write at any time. It is empty if all workers of the table are alive.
 func (e *ConflictError) Repair(ctx context.Context, c *client.Client) (w Write, keys []string, err error) {
 	hasEnded := make([]bool, len(e.entries))
 	reads, ctx := errgroup.WithContext(ctx)

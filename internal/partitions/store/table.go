@@ -12,6 +12,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/partitions/plan"
 )
 
+// This file reads and writes the table that says which worker owns which partitions of a set (see client/partition). It is
+// stored as JSON in ordinary keys: a head, one entry for each worker, and the wishes, which are operators' drains and pins.
+
 const (
 	// tableFormat must change if programs with this release could not safely rewrite a table.
 	tableFormat = 1

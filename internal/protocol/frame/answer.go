@@ -5,6 +5,9 @@ import (
 	"slices"
 )
 
+// This file encodes the response to a frame, which is a batch of small commands for one group. Each command gets an answer:
+// a 4-byte size and its results. An empty answer is a refusal, after which the caller resends the command separately.
+
 // Limits of the total size of the answers to a frame. Commands that would exceed them are refused.
 const (
 	ReadAnswerBytesMax = 4 << 20

@@ -6,7 +6,8 @@ import (
 	"slices"
 )
 
-// Limits of a frame. They keep one command from delaying the others.
+// A frame packs small commands of many callers for one group into one request. A command that is refused has no effect, and
+// its caller resends it separately. These limits keep one command from delaying the others.
 const (
 	CommandsMax = 1 << 10
 	BytesMax    = 1 << 20

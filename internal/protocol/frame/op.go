@@ -43,7 +43,8 @@ const (
 // conditionMax is the highest condition of a Put; see flotillav1.Put_Condition.
 const conditionMax = 4
 
-// Op is an operation on one key. The fields mean the same as in kv.proto.
+// Op is an operation on one key in a frame, which is a batch of small commands for one group. Its encoding needs no
+// allocations, unlike protobuf. The fields mean the same as in kv.proto.
 type Op struct {
 	Kind       OpKind
 	Flags      Flags

@@ -25,7 +25,8 @@ type ShardOwner struct {
 	shardmap.Assignment
 }
 
-// State is what is announced at one time. Its slices are never modified. The zero value announces nothing.
+// State is what a node announces about the leaders of groups and the owners of moved shards. Clients use it as a hint to
+// route requests. Its slices are never modified. The zero value announces nothing.
 type State struct {
 	// Leaders is sorted by group. It leaves out the groups that have neither a known leader nor a denial.
 	Leaders []Leader

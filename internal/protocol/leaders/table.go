@@ -15,7 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Table merges the announcements of several nodes, its sources. It is safe for concurrent use. The zero value is empty.
+// Table merges what several nodes, its sources, announce about group leaders and moved shards, for routing. The highest term
+// wins, and within it a denial (the leader has lost its majority). It is safe for concurrent use. The zero value is empty.
 type Table struct {
 	changed wakeup.Broadcast
 

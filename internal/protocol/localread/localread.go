@@ -23,8 +23,8 @@ const (
 	PauseMin = 100 * time.Millisecond
 	PauseMax = 5 * time.Second
 
-	// With more than PipelinesMax pipelines in flight, merging their frames saves more than it costs. The Replica then
-	// leaves the next MergedReads reads to the router. That bridges the gaps that arise as merged frames end together.
+	// Above PipelinesMax pipelines in flight, it is cheaper to let the router merge their reads into shared requests. The
+	// Replica then declines the next MergedReads reads, which bridges the gaps as merged requests end together.
 	PipelinesMax = 32
 	MergedReads  = 8 * PipelinesMax
 )

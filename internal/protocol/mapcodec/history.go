@@ -16,8 +16,9 @@ import (
 // stepsMax is how many maps a receiver may have missed and still get a change instead of a full map.
 const stepsMax = 1024
 
-// History holds a sender's latest map, and records which elements changed in recent maps. It does not keep the earlier
-// maps. The zero value is ready to use. It is not safe for concurrent use.
+// History lets a node send only the changes of the shard map to a receiver that has an earlier map, which a digest
+// identifies. It holds the latest map, and records which shards, groups and nodes changed in recent ones. The zero value is
+// ready to use. It is not safe for concurrent use.
 type History struct {
 	latest *shardmap.Map
 	// sum is the sum of the hashes of all shards, groups and nodes in latest.

@@ -15,7 +15,8 @@ import (
 // Stamp.After.
 const header = "flotilla-order"
 
-// Stamp is what all attempts of one order carry.
+// Stamp is what all attempts of one order carry. An order is an administrative command to the config group. The ID makes it
+// take effect at most once, and the number After keeps a delayed attempt from undoing a later order on the same subject.
 type Stamp struct {
 	// ID identifies the order. It is never 0.
 	ID         uint64

@@ -9,6 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 )
 
+// This file makes a transaction all-or-nothing: the client marks each operation that may fail, and the group changes nothing
+// if one does. A branch is one of a request's two lists of operations, between which its compares select.
+
 // MayFail reports whether the success of an operation depends on what is stored.
 func MayFail(op *flotillav1.Op) bool {
 	switch o := op.GetOp().(type) {

@@ -14,7 +14,8 @@ type Limits struct {
 	Connections int
 }
 
-// Limiter holds the state of all users of a node.
+// Limiter enforces each user's limits on connections and on commands a second, at one node. It has a Seat for each
+// authenticated connection. A connection beyond its user's limit waits in the lobby, where it runs no command.
 type Limiter struct {
 	// nodes is the number of nodes in the cluster.
 	nodes atomic.Int64
@@ -26,7 +27,7 @@ type Limiter struct {
 	// lobby lists the seats that do not count, the oldest first.
 	lobby    list.List
 	lobbyMax int
-	// ownTallies is the number of users that have a tally of their own. The rest share otherTally.
+	// ownTallies is the number of users that have their own counters for metrics. The rest share otherTally.
 	ownTallies int
 	otherTally tally
 	// deleted has the counts of the deleted users that had a tally of their own.
@@ -52,7 +53,7 @@ type user struct {
 // New returns a limiter without users.
 func New() *Limiter { return &Limiter{users: make(map[string]*user), lobbyMax: math.MaxInt} }
 
-// lobbyShare is the part of a port's connections that may be in the lobby.
+// At most 1/lobbyShare of a port's connections may be in the lobby.
 const lobbyShare = 4
 
 // SetSlots tells the limiter how many connections the smallest port of the node can have.

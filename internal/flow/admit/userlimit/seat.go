@@ -16,7 +16,8 @@ const LobbyTime = 3 * time.Second
 // connectionBytes is the memory of a large connection. It determines how many fit into the lobby.
 const connectionBytes = 48 << 10
 
-// Seat is a connection in its role as one user.
+// Seat ties an authenticated connection to its user's limits. A seat counts if it is within the user's limit of connections.
+// Otherwise it is in the lobby: it runs no command, and is closed after LobbyTime unless a place becomes free.
 type Seat struct {
 	user    *user
 	owner   *admit.Owner

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// WaitMax is the patience of a request whose client will send it again, or may have left.
+	// WaitMax limits the wait of a request whose client will send it again, or may have left.
 	WaitMax = 2 * time.Second
 	// burstsPerSecond sets the capacity of the bucket to the rate of a quarter second.
 	burstsPerSecond = 4
@@ -25,11 +25,12 @@ const (
 	portionsMin     = 10
 	// pauseMin keeps a high rate from waking a goroutine for each command.
 	pauseMin = time.Millisecond
-	// The waiting requests of a user may take 1/waitingShare of the standing memory, which is a 32nd of the node's.
+	// A user's waiting requests may take 1/waitingShare of the memory for connections and watches: a 32nd of the node's.
 	waitingShare = 8
 )
 
-// turns is the rate of a user, with the seats that wait for it.
+// turns enforces one user's rate of commands with a token bucket. While the bucket is empty, the user's connections (seats)
+// wait in a fair queue: the one that has run the fewest commands gets the next turn.
 type turns struct {
 	// rate is 0 without a limit. Changing it requires mu.
 	rate atomic.Int64
@@ -37,13 +38,13 @@ type turns struct {
 	// mu guards the fields below, and the flows of the user's seats.
 	mu     sync.Mutex
 	bucket bucket
-	// laterSteps and advances limit the requests that pass the waiting ones.
+	// laterSteps and advances limit the requests that skip the queue: those of TryTakeForLaterStep and TryTakeAhead.
 	laterSteps, advances bucket
 	// waiting has the flows with waiters.
 	waiting      flowHeap
 	waitingBytes int
-	// clock is where a flow that was idle starts: one command after the start of the latest turn. So a stream of new
-	// connections cannot starve the old ones.
+	// clock is the queue's virtual time, counted in commands. A flow that was idle starts there, one command after the start
+	// of the latest turn. So a stream of new connections cannot starve the old ones.
 	clock    int64
 	arrivals uint64
 	// wake signals a change to the goroutine of serve. It is nil while none runs.

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// NamedUsersMax limits the users that have their own Usage. Half of that number is reserved for users with limits. A
-// user keeps its place from its first connection until it is deleted, so that its counts never fall.
+// NamedUsersMax limits the users for which a node's metrics have separate counts (Usage). Half of that number is reserved
+// for users with limits. A user keeps its counts from its first connection until it is deleted, so that they never fall.
 const NamedUsersMax = 200
 
 // tally holds the counts of a user, or of all users without a tally of their own.
@@ -18,14 +18,14 @@ type tally struct {
 type Usage struct {
 	// Limits is zero for the sum of several users.
 	Limits Limits
-	// Connections is the number that are open and count.
+	// Connections is the number of open connections that are within the user's limit.
 	Connections                                   int
 	Commands, RefusedCommands, RefusedConnections int64
 	// Waited is the sum of the waits for the rate.
 	Waited time.Duration
 }
 
-// Count counts commands that have arrived.
+// Count adds commands that have arrived on the seat's connection to its user's Usage.
 func (s *Seat) Count(commands int) {
 	if s != nil {
 		s.commands.Add(int64(commands))

@@ -16,7 +16,7 @@ import (
 const (
 	// heldFor is how long a record counts against the limits below, unless its delivery takes longer.
 	heldFor = time.Minute
-	// sourceRecordsMax limits the records of one source. Further clears extend the latest.
+	// sourceRecordsMax limits the records with the same user, host and range. Further clears are merged into the latest.
 	sourceRecordsMax = 5
 	// userRecordsMax limits the records of one user. Further ranges share a record of the kind clears.Several. Clears of
 	// whole databases and etcds may make as many records again.
@@ -37,15 +37,16 @@ const (
 type Options struct {
 	// Clock returns the cluster's time in Unix milliseconds; see ClockOf.
 	Clock func() int64
-	// ShareMoment raises the moment that the node's own clients send with each request, and returns the result.
+	// ShareMoment raises the hybrid logical time (moment) that the node's own clients send with requests, and returns it.
 	ShareMoment func(moment int64) int64
 	// Report passes records to the config group. It is repeated if it fails.
 	Report func(context.Context, []clears.Clear) error
 	Logger *slog.Logger
 }
 
-// Recorder logs the clears of a node, and reports them. Its methods are safe for concurrent use, and only Run blocks.
-// Begin and Record do nothing on a nil Recorder.
+// Recorder keeps the audit trail of clears, which are deletions of a range of keys, such as FLUSHDB. It logs each with its
+// user and a time to which a backup can be restored to undo it, and reports it to the config group. Its methods are safe for
+// concurrent use, and only Run blocks. Begin and Record do nothing on a nil Recorder.
 type Recorder struct {
 	options Options
 	// wake signals a record that is new, or has its first change since its delivery.
