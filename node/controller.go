@@ -16,7 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
-// controllerOptions connects the controller with the rest of the node.
+// controllerOptions connects the controller with the rest of the node. The controller registers the node with the config
+// group (the Raft group that manages the cluster), reports its health there, and keeps its shard map current.
 func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options {
 	var floor raft.ReplicaID
 	if identity.Recovery != nil {

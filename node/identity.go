@@ -17,7 +17,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
-// identity gives access to the node's identity, which the log store keeps.
+// identity gives access to the record that says who the node is: its name, its IDs and its cluster. The log store keeps the
+// record, which also has the last shard map and the list of continuous backups (archives).
 type identity struct {
 	log *logstore.Store
 	// mu is held from reading the identity until the change is durable.

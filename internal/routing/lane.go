@@ -13,10 +13,10 @@ import (
 // flight for each shard. Calls behind that request wait until it is answered.
 // The zero value is ready to use. A lane belongs to the Router that its calls are submitted to.
 //
-// If a write ends with an unknown outcome, it may still take effect. So before the next call starts, the lane closes
-// the write's number: it sends an Outcome request, after which the write can no longer be applied. For a transaction,
-// only the shards of its home group wait for this. In other shards, the order is kept only for the keys that the
-// transaction has locked.
+// If a write ends with an unknown outcome, it may still take effect. So before the next call starts, the lane closes the
+// write's sequence number: it sends an Outcome request, after which the write can no longer be applied. For a transaction,
+// only the shards of its home (the group that decides it) wait for this. In other shards, the order is kept only for the
+// keys that the transaction has locked.
 type Lane struct {
 	// Serial is true if the caller orders its calls itself, by submitting each only after those it depends on have
 	// ended. The lane then only closes numbers, and a call is queued only while a number has to be closed.

@@ -112,7 +112,7 @@ func (r *Router) LinkUp(now time.Time, addr string) {
 	r.Heard(now, addr)
 	l.isEnding = false
 	if len(l.waitingCalls) == 0 {
-		// The connection may have been made for a question.
+		// The connection may have been made to ask the node who leads a group.
 		r.failover.checkBy(now)
 	}
 	r.endIfDisplaced(l)

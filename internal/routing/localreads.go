@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// This file picks the member for a local read; package localread has the rules. There are two candidates:
+// A local read is a linearizable read that a nearby replica answers instead of the leader. This file picks that replica,
+// and pauses its use as package localread decides. There are two candidates:
 //
 //   - The member on the router's own node. It also takes stale fetches; see stalefetch.go.
 //   - A member in Options.PreferZone, if the leader is in another zone. Then no value crosses zones. A follower read or a
@@ -101,8 +102,9 @@ func (r *Router) localTarget(now time.Time, c *Call, g *groupRoute) (Target, boo
 	return r.pickInZone(now, c, g, r.zoneStartIndex)
 }
 
-// isSmallCall reports whether a call fits a frame, or is a frame of such calls. Commands that their caller has framed do
-// not count: the Redis port submits them only if they are among many, or if the node's replica cannot answer them.
+// isSmallCall reports whether a call fits a frame (one request with the small calls of many callers), or is a frame of such
+// calls. A frame that the caller has encoded itself does not count: the Redis port submits one only under load, or if the
+// node's replica cannot answer it.
 func (c *Call) isSmallCall() bool {
 	if c.isFrame() {
 		return !slices.ContainsFunc(c.frameState.parts, (*Call).isPreframed)

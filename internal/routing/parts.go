@@ -11,7 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// part is what a call does in one shard.
+// part holds the compares and operations of a transaction that fall into one shard. The router splits a request into parts,
+// sends each to its shard's group, and puts the results back into the caller's order.
 type part struct {
 	wire *flotillav1.TxnPart
 	// indexes holds the position of each operation in the caller's request: indexes[0] for wire.Ops, and indexes[1] for

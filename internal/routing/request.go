@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// kind is what a request does. It decides what a lost response means.
+// kind is what a request does, which decides what a lost response means. The router finds a request's kind and its shard
+// with the functions of this file, before it sends anything.
 type kind uint8
 
 const (
@@ -23,7 +24,8 @@ const (
 )
 
 func kindOf(q *flotillav1.Request) kind {
-	// A submitted Txn is a Resolve, an Ask or a Lift, which nodes send to each other, or a Read that needs the leader.
+	// A Txn that a caller submits is one of the idempotent steps that nodes send to each other (Resolve, Ask or Lift), or a
+	// Read that needs the leader.
 	if q.GetOutcome() != nil || q.GetTxn() != nil {
 		return kindOutcome
 	}

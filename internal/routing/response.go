@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Response handles a node's response. It ignores a response to an attempt that has ended.
+// Response handles a node's response: it ends the call or retries it, and updates the routes with what the response says
+// about leaders and moved shards. It ignores a response to an attempt that has ended.
 func (r *Router) Response(now time.Time, p *flotillav1.Response) {
 	if check := p.GetWaitCheck(); check != nil {
 		r.confirmWait(now, check)
@@ -40,8 +41,8 @@ func (r *Router) Response(now time.Time, p *flotillav1.Response) {
 	r.finish(now, c, p, nil)
 }
 
-// interpret returns the cause by which rules.go decides what follows a response. That is its code, unless a flag says
-// more. If the response proves that no attempt of the call can take effect, interpret records that in the call.
+// interpret returns the cause from which ruleFor decides what follows a response: its code, unless a flag is more specific.
+// If the response proves that no attempt of the call can take effect, interpret records that in the call.
 func (c *Call) interpret(p *flotillav1.Response) Cause {
 	switch {
 	case p.GetUndone():

@@ -11,7 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// WriteID identifies a numbered write. An Outcome request asks about one.
+// WriteID identifies a write by its session and sequence number. Every retry carries the same number, so a shard can answer
+// it with the stored response instead of applying it twice. This file issues the numbers, and tracks which responses the
+// shards must still keep. An Outcome request asks what has become of a WriteID.
 type WriteID struct {
 	Client uint64
 	// BirthMS is the session's creation time in Unix milliseconds. Together with Client, it identifies the session.
@@ -20,9 +22,9 @@ type WriteID struct {
 	Seq     uint64
 }
 
-// The writes in a frame share its number. To tell them apart, WriteID.Seq packs three things, from the highest bits
-// down: inFrameMarker (no real number is that large), the index of the command, and the frame's number. The index has
-// no field of its own, so an application that stores the four fields of a WriteID loses nothing.
+// A frame is one request with many small writes, which share its number. To tell them apart, WriteID.Seq packs three
+// things, from the highest bits down: inFrameMarker (no real number is that large), the index of the command, and the
+// frame's number. The index has no field of its own, so an application that stores a WriteID's fields loses nothing.
 const (
 	inFrameMarker = 0x1f << 59
 	commandShift  = 48

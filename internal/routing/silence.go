@@ -2,7 +2,8 @@ package routing
 
 import "time"
 
-// A node that owes a response or a connection, and sends nothing, passes through three stages:
+// This file lets the router notice a dead node long before a request times out. The patience is how long the router waits
+// for any message from a node. A node that owes a response or a connection, and sends nothing, passes three stages:
 //
 //	overdue  after its patience. It gets a probe, which a live node refuses at once.
 //	silent   half a patience after the probe. The router looks for other leaders; see failover.go.

@@ -8,9 +8,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Table shows the routes that a Router uses, and takes what nodes announce about them. It is a part of the router, so
-// the two must not be used concurrently. Output.RoutesChanged says when to look again. Only the method Map may be called
-// before there is a map.
+// Table lets the client read a Router's routes (the group of each shard and the leader of each group), and update them with
+// announcements: the changes of leaders and owners that nodes stream to clients. It is a part of the router, so the two
+// must not be used concurrently. Output.RoutesChanged says when to look again. Only the method Map may be called before
+// there is a map.
 type Table struct{ routes *routes }
 
 // Table returns the router's routes.

@@ -13,9 +13,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// transaction carries out a call whose keys are in several shards, in one or more attempts. Each attempt assigns the
-// parts to groups by the newest routes, and takes new write numbers. It then sends steps, which are calls that the
-// router makes itself.
+// transaction coordinates a call whose keys are in several shards, in one or more attempts. The call is split into one part
+// for each shard. Each attempt assigns the parts to groups (parties) by the newest routes, and takes new sequence numbers.
+// It then sends steps: the router's own requests to these groups, such as a Prepare or a Decide.
 type transaction struct {
 	call *Call
 	// parts is sorted by shard. It is nil before the first attempt.
@@ -283,7 +283,8 @@ func (c *Call) isPinned() bool {
 	return c.party != nil && c.Request.Txn != nil && !c.party.txn.decided
 }
 
-// endsStep reports whether a failure is passed to the step's transaction instead of being retried.
+// endsStep reports whether a failed step ends at once, so that its transaction decides what follows. Otherwise the step is
+// retried like any other call.
 func (c *Call) endsStep(cause Cause) bool {
 	switch {
 	case c.party == nil:

@@ -29,14 +29,13 @@ func (s *Store) Mended() string {
 	return s.skippedFile
 }
 
-// closeGaps handles entries that Open did not find when it replayed the
-// segments. If the state machine has applied them, the log is compacted past
-// them.
+// closeGaps handles entries that Open did not find when it replayed the log's files, because a file is damaged or missing.
+// If the state machine has applied them, they are not needed, and the log is compacted past them. The log's new start needs
+// a term, which the cases of the switch take from the log or from the state machine.
 //
-// A log that has lost its end may also lack old entries, because they had been
-// copied from an old segment to the end that was lost. All replicas become
-// suspect in that case, so it is safe to truncate a log at its first remaining
-// gap.
+// A log that has lost its end may also lack old entries, because they had been copied from an old segment to the end that
+// was lost. All replicas then become suspect (they do not vote until a leader has repaired them), so it is safe to truncate
+// a log at its first remaining gap.
 func (s *Store) closeGaps(side sideFiles) error {
 	incomplete := slices.DeleteFunc(s.allGroups(), func(g *group) bool { return g.lastMissing() == 0 })
 	if len(incomplete) == 0 || s.options.Applied == nil {

@@ -11,15 +11,15 @@ const (
 	slackSegments = 4
 )
 
-// mover copies the remaining entries of the oldest segment to the end of the log if the files are much larger than the
-// entries that are still needed. Otherwise a few old entries of a quiet group would prevent the reuse of all later
-// segments. Only the writer uses it.
+// mover reclaims space in the log that all groups share. If the files (segments) are much larger than the entries that are
+// still needed, it copies those of the oldest segment to the end of the log. Otherwise a few old entries of a quiet group
+// would prevent the reuse of all later segments. Only the writer goroutine uses it.
 type mover struct {
 	source *segment
 	// sourceNumber is the number that the segment source had when it was chosen. A
 	// segment's number changes if its file is reused.
 	sourceNumber uint64
-	// remaining lists the runs that are still to be copied out of source.
+	// remaining lists the runs (records of one replica's consecutive entries) that are still to be copied out of source.
 	remaining []moveItem
 }
 

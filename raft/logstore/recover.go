@@ -8,10 +8,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// recover makes the log durable and reads it. It compares the log with the
-// side files (evidence and votes), and repairs it from them if necessary. Then
-// it opens the side files for writing and starts a new segment. It runs before
-// the store's goroutines start.
+// recover is the crash recovery of Open. It makes the log durable, replays it, and checks it against two side files:
+// evidence says how far the log was synced, and votes has a second copy of terms and votes. If the log has lost synced
+// frames (it is cut), recover restores the votes. Then it opens the side files for writing and starts a new segment. It
+// runs before the store's goroutines start.
 func (s *Store) recover() error {
 	side, err := s.readSideFiles()
 	if err != nil {

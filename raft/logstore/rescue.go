@@ -15,16 +15,15 @@ import (
 // rescueWait is the polling interval while a reader still uses a segment that is to be deleted.
 const rescueWait = 10 * time.Millisecond
 
-// rescue moves the entries out of a damaged segment. It also empties all older
-// segments, because the chain of segments cannot have a gap. The struct needs
-// no lock: the writer accesses it only during a turn,
-// and the method Store.rescue only after that turn has ended.
+// rescue copies the entries that are still needed from a damaged file of the log (a segment) to the end of the log, so that
+// the file can be deleted. It also empties all older segments, because their chain cannot have a gap. It needs no lock: the
+// writer goroutine uses it only during a turn (one batch of writes), and Store.rescue only between turns.
 type rescue struct {
 	target *segment
 	// applied maps a replica to the index that its state machine has applied durably. Its log may be compacted that
 	// far.
 	applied map[raft.ReplicaKey]raft.Index
-	// remaining lists the runs that are still to be moved, oldest segment first.
+	// remaining lists the runs (records of consecutive entries) that are still to be moved, oldest segment first.
 	remaining []rescueItem
 	// blockedThrough is the last index of remaining[0] if that run can be neither read nor compacted, and otherwise 0.
 	blockedThrough raft.Index

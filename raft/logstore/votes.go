@@ -110,8 +110,8 @@ func (s *votesState) records() []voteRecord {
 	return records
 }
 
-// votesFile is the second copy of terms, votes and replica records. Only one
-// goroutine at a time uses it.
+// votesFile is the second copy of terms, votes and replica records, beside the log. If the log loses its end, Open restores
+// them from it, so that no replica votes twice in a term. Only one goroutine at a time uses it.
 type votesFile struct {
 	fs   vfs.FS
 	name string

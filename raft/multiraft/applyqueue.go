@@ -23,8 +23,8 @@ type applyQueue struct {
 	halted bool
 	// stepThrough is set when a failed batch is retried. The entries through this index are applied one at a time.
 	stepThrough raft.Index
-	// holdWanted is true while a patch (a repair of unreadable key ranges) is running. Applying is then put on hold at
-	// the next checkpoint that this replica has requested.
+	// holdWanted is true while a patch (a repair of unreadable key ranges) is running. Applying then stops at the next
+	// checkpoint that this replica has requested: a log entry at which all replicas keep a view of their state.
 	holdWanted bool
 	// heldIndex is the index of the checkpoint at which applying has stopped, or 0.
 	heldIndex raft.Index

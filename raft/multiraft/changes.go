@@ -7,7 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Changes lists the groups whose status may have changed.
+// Changes lists the groups whose status may have changed. With it, a node can report on thousands of groups without reading
+// the status of the idle ones.
 type Changes struct {
 	// Led describes the changed groups that this node leads.
 	Led []GroupStatus

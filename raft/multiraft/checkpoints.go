@@ -15,6 +15,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
+// A checkpoint is a log entry at which each replica keeps a read-only view of its state, so that all can be read at the
+// same index. Comparisons and repairs use the calls in this file to read these views, in bounded pieces.
+
 const (
 	// checkpointTag is the first byte of a checkpoint entry. The package comment shows the format.
 	checkpointTag = 'c'
@@ -26,8 +29,8 @@ const (
 
 var errNoCheckpoint = errors.New("the replica does not have this checkpoint")
 
-// checkpointHolder reports whether an entry is a checkpoint, that is, an entry at which each replica keeps a read-only
-// view of its state. It also returns the holder, which is the replica that wants to stop applying there, or 0.
+// checkpointHolder reports whether an entry is a checkpoint. It also returns the holder, which is the replica that wants to
+// stop applying there in order to be repaired, or 0.
 func checkpointHolder(e *raft.Entry) (holder raft.ReplicaID, ok bool) {
 	if e.Kind != raft.EntryNoop || len(e.Data) == 0 || e.Data[0] != checkpointTag {
 		return 0, false

@@ -16,7 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
-// Comparison is the result of comparing the replicas of a group in one range of keys.
+// Comparison is the result of checking that the replicas of a group have the same data in one range of keys. The leader
+// proposes a checkpoint, a log entry at which each replica keeps a view of its state, and compares the views' digests.
 type Comparison struct {
 	// Index is the index of the log at which the states were compared.
 	Index raft.Index

@@ -11,6 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
+// This file handles a replica with damaged data, which halts (stops applying) if the state machine meets the damage. The
+// repair is a patch, which fetches only the unreadable key ranges from other replicas, or else a whole snapshot.
+
 // Repair describes the completed repair of a damaged replica.
 type Repair struct {
 	Key raft.ReplicaKey

@@ -15,7 +15,8 @@ const (
 	differenceValueMax = 16 << 10
 )
 
-// Difference is a record in which two replicas differ.
+// Difference is a record in which two replicas differ. If a comparison finds unequal digests, it reads the records of both
+// replicas and lists the first differences, so that an operator can look for the cause.
 type Difference struct {
 	Key []byte
 	// Got is the value at the replica that the Verdict is about, and Want is the value at the reference replica. A

@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// A snapshot for a learner can be held; see Options.IsHeld. If it has not begun, it stays in the queue. Otherwise its
-// transfer is parked: it stays open and sends only empty chunks, so that it can continue where it stopped.
+// This file lets the cluster pause (hold) the snapshot for a learner; see Options.IsHeld. A snapshot that has not begun
+// stays in the queue. A running one is parked: it stays open and sends only empty chunks, so that it can continue later.
 //
 // A parked transfer does not count against Limits.SnapshotSendsMax. But it keeps the log that follows the snapshot, and
 // all files that the state store had when it began, also those of other groups. So it is given up at the limits below
@@ -183,8 +183,8 @@ func (s *snapshotSender) limitParkedLogs(sizes map[raft.ReplicaKey]int64, isDisk
 	}
 }
 
-// noteCatchUp passes the size of a message to Options.OnCatchUp, if it brings a learner entries that are already
-// committed. These follow its snapshot, or take its place. A learner that has caught up gets new entries instead.
+// noteCatchUp reports to Options.OnCatchUp the size of entries that a learner gets in order to catch up, after its snapshot
+// or instead of one. They are recognized by being committed already: an up-to-date learner gets newer ones.
 func (r *replica) noteCatchUp(m *raft.Message, node raft.NodeID) {
 	onCatchUp := r.worker.h.opts.OnCatchUp
 	a, isAppend := m.Body.(*raft.AppendEntries)

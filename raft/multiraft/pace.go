@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
-// Comparisons, and snapshots that repair nothing, are background work; see Options.Pacer.
+// Comparisons of replicas, and snapshots that repair nothing, are background work. This file paces (rate-limits) them with
+// Options.Pacer, so that they do not slow clients down, and decides when they are too urgent for that.
 
 const (
 	// A paced comparison takes a range that the slowest replica can read in 1/pacedPiecesPerSecond of a second, but at
@@ -84,8 +85,9 @@ func (req *sendRequest) isPaced() (isPaced bool) {
 	return isPaced
 }
 
-// compare makes one step of the comparison before a snapshot. The replicas do not know that they read for a copy. So if
-// the minimum rate of copies is above their pace, they read without pauses, and the leader pauses in their place.
+// compare compares one range among the replicas, as the leader does before it sends a snapshot. The replicas pace such
+// reads as ordinary background work, which may be slower than the minimum rate for copying a replica. In that case they are
+// told not to pause, and the leader pauses at that minimum rate instead.
 func (req *sendRequest) compare(ctx context.Context, keys statestore.KeyRange) repair.Comparison {
 	r, pacer := req.r, req.r.worker.h.opts.Pacer
 	isPaced, voters := req.isPaced(), *r.voters.Load()
@@ -97,7 +99,7 @@ func (req *sendRequest) compare(ctx context.Context, keys statestore.KeyRange) r
 	return basis
 }
 
-// needsRepair reports whether a group has lost a copy, so that a learner is its repair.
+// needsRepair reports whether a group is short of healthy replicas, so that a learner restores its redundancy.
 func needsRepair(g repair.Group, votersWanted int) bool {
 	voters := g.Status.Membership.Voters
 	isDown := func(m raft.Member) bool { return !g.Alive[m.Node] }
@@ -117,7 +119,7 @@ type transferPace struct {
 	logBytes, backlogBytes int64
 }
 
-// spend books a chunk, and may pause. The argument sentBytes is the size of all chunks so far.
+// spend charges a chunk to the pacer, and may pause. The argument sentBytes is the size of all chunks so far.
 func (p *transferPace) spend(ctx context.Context, chunkBytes int, sentBytes int64) error {
 	h := p.request.r.worker.h
 	if h.opts.Pacer == nil {

@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
-// patcher is one attempt to replace the unreadable ranges of a replica.
+// patcher is one attempt to repair a replica by copying its unreadable key ranges from other replicas. All must be read at
+// the same log index. So it stops applying at a checkpoint: an entry at which each replica keeps a view of its state.
 type patcher struct {
 	r       *replica
 	members []raft.Member

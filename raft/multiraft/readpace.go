@@ -14,7 +14,7 @@ const (
 	// indexRequestWait apart.
 	overlapsMax   = 8
 	overlapGapMin = time.Millisecond
-	// roundTripInertia is how many slower answers it takes for the estimate of a round trip to get most of the way to them.
+	// roundTripInertia smooths the estimate of a round trip: a slower answer raises it by 1/roundTripInertia of the gap.
 	roundTripInertia = 1024
 )
 

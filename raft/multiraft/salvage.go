@@ -18,8 +18,9 @@ const salvageAttemptsMax = 16
 
 var errFurtherDamage = errors.New("further records have become unreadable")
 
-// deleteUnreadable deletes the unreadable records of a replica, and those that depend on them. The caller has paused
-// the apply queue.
+// deleteUnreadable deletes the unreadable records of a replica, and those that depend on them. It is the last resort after
+// Host.Recover has made a damaged replica its group's only voter, so that no other replica can supply them. The caller has
+// paused the apply queue.
 func deleteUnreadable(r *replica, lastIndex raft.Index) (err error) {
 	for range salvageAttemptsMax {
 		s := salvage{r: r, lastIndex: lastIndex, unreadable: r.state.Unreadable()}

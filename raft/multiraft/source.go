@@ -31,7 +31,8 @@ var (
 	errGarbledPiece = errors.New("its records do not match their digest")
 )
 
-// source is a replica whose checkpoint this host reads. It may be on any node.
+// source reads the state of one replica, on any node, for a comparison or a repair. It reads the view that the replica
+// keeps at a checkpoint (an agreed log index), in pieces: bounded batches of records, or their digests.
 type source struct {
 	repair.Source
 	h  *Host

@@ -13,6 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/flow/pace"
 )
 
+// This file scrubs a node's files in the background: once per period, a pass reads all of them slowly to find damage.
+
 const (
 	// firstPause delays the first pass, so that it does not slow down a starting node.
 	firstPause = time.Minute

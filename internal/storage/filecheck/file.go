@@ -13,7 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// File is a file of a store.
+// File is how a store offers one of its files to the Checker, which reads all files to find damage before the data is
+// needed. The store supplies the function that verifies and repairs the file.
 type File struct {
 	Path string
 	// Bytes is about how much Check reads.

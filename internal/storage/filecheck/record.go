@@ -13,7 +13,8 @@ import (
 // recordBytesMax limits how much of the record's file is read.
 const recordBytesMax = 8 << 20
 
-// record is what a Checker remembers across restarts. Its slices are replaced, never changed.
+// record is what a Checker remembers across restarts: its last complete pass (one reading of all files in search of
+// damage), the current pass, and the unsolved problems. Its slices are replaced, never changed.
 type record struct {
 	Last    Pass      `json:"last"`
 	Current position  `json:"current"`

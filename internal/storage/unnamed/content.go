@@ -14,7 +14,8 @@ import (
 // of memory.
 const extentBytes = 256 << 10
 
-// space divides an unnamed file into extents, which are known by their offsets.
+// space stores all files of an FS in one real file, which has no name so that the kernel frees it when the process ends. It
+// divides that file into extents of extentBytes, which are known by their offsets.
 type space struct {
 	file *os.File
 

@@ -19,7 +19,8 @@ const (
 	retryPauseMax = 500 * time.Millisecond
 )
 
-// peers listens to the other nodes. It is not safe for concurrent use.
+// peers keeps a stream open to each other node, and collects the leader changes and shard moves that they announce. The
+// Server passes these on to its clients. It is not safe for concurrent use.
 type peers struct {
 	options *Options
 	table   *leaders.Table

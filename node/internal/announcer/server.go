@@ -46,7 +46,8 @@ type Maps interface {
 	Changed() <-chan struct{}
 }
 
-// Server implements the service Leaders. All methods are safe for concurrent use.
+// Server implements the service Leaders, which tells clients of new leaders and moved shards sooner than the shard map
+// does. It announces what this node's replicas know, and what other nodes announce. It is safe for concurrent use.
 type Server struct {
 	flotillav1.UnimplementedLeadersServer
 
@@ -149,8 +150,8 @@ func (s *Server) readReplicas() {
 
 // readReplica returns what the node announces for a group, if anything. The caller holds mu.
 //
-// An idle leader does not step down if it loses its majority, so its node denies it. The denial stays if the leader steps
-// down later, until the next term.
+// An idle leader does not step down if it loses its majority. Its node then announces a denial: that the group has no
+// leader in this term. The denial stays if the leader steps down later, until the next term.
 func (s *Server) readReplica(group raft.GroupID, self raft.NodeID) (_ leaders.Leader, ok bool) {
 	node, term := s.options.Leader(group)
 	denial := leaders.Leader{Group: group, Term: term}

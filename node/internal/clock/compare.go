@@ -99,6 +99,8 @@ func (w *loggedClocks) update(readings []clockReading, wrong wrongClocks) (chang
 	return changed
 }
 
+// clockWarning returns this node's warning for the status, or "". If no majority shows which clocks are wrong, only the
+// node with the lowest ID warns.
 func clockWarning(self raft.NodeID, readings []clockReading, names phrase.Names) string {
 	wrong := compareClocks(readings)
 	gap, isSplit := wrong[0]

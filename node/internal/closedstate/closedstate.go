@@ -31,7 +31,7 @@ const (
 	closureResponseTTL = 3 * time.Second
 )
 
-// Groups is the part of shardkv.Server that knows the closures of this node's replicas.
+// Groups is the part of shardkv.Server that knows why a group is closed to clients (its closure; nil if it is open).
 type Groups interface {
 	Closure(raft.GroupID) *flotillav1.Closure
 	Halted(raft.GroupID) bool

@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// View is what a node knows about its cluster.
+// View answers questions about the cluster from the node's shard map and pings. It never waits, and may be out of date.
 type View struct {
 	// Identity returns the node's identity, or false if the node is not registered yet.
 	Identity func() (shardctrler.Identity, bool)
@@ -112,7 +112,7 @@ func (v *View) IsAlone() bool {
 	return m == nil || !slices.ContainsFunc(m.Nodes, func(other shardmap.Node) bool { return other.ID != self && v.Pings.Alive(other.ID) })
 }
 
-// OnProbation reports whether this node is on probation, according to its map.
+// OnProbation reports whether the map says that this node has failed so often that others should lead its groups.
 func (v *View) OnProbation(self raft.NodeID) bool {
 	m := v.Map()
 	if m == nil {
@@ -122,13 +122,13 @@ func (v *View) OnProbation(self raft.NodeID) bool {
 	return known && node.OnProbation
 }
 
-// IsMoveHeld reports whether the map holds the move with the given ID.
+// IsMoveHeld reports whether the map says that the shard move with the given ID is paused.
 func (v *View) IsMoveHeld(id uint64) bool {
 	m := v.Map()
 	return m != nil && m.Holds.HasMove(id)
 }
 
-// IsReplicaHeld reports whether the map holds the snapshot for a learner.
+// IsReplicaHeld reports whether the map says that the snapshot for a learner is paused.
 func (v *View) IsReplicaHeld(key raft.ReplicaKey) bool {
 	m := v.Map()
 	return m != nil && m.Holds.HasReplica(key)

@@ -14,7 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 )
 
-// The format; see the package's documentation.
+// A compressed gRPC message is the marker, the original length, and a length-prefixed zstd frame for each blockBytes of the
+// original. A block that does not shrink is stored as it is. No protobuf message begins with the marker.
 const (
 	marker          = 0
 	lengthBytes     = 4

@@ -33,7 +33,7 @@ type Connector struct {
 	Relay *relay.Relay
 	// Calls holds the connections for calls between controllers.
 	Calls *Pool
-	// Pages holds the connections for the pages of shard moves, which would delay other calls.
+	// Pages holds separate connections for the bulk data of shard moves, which would delay other calls.
 	Pages *Pool
 	// relays holds direct connections to the nodes that may act as relays.
 	relays *Pool

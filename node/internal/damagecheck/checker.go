@@ -26,7 +26,9 @@ type Groups interface {
 	ValueChecks() shardkv.ValueChecks
 }
 
-// Checker implements shardctrler.Checker.
+// Checker does a node's part of flotilla verify and of the background verification: it reads the node's files, and compares
+// the replicas of groups that the node leads. It implements shardctrler.Checker, through which the config group asks for
+// the checks and gets their results.
 type Checker struct {
 	Self func() raft.NodeID
 	// Host returns nil before the node has an identity.

@@ -52,11 +52,11 @@ func (d *Disk) Space() *disk.Space { return d.space }
 // Level returns how full the disk is.
 func (d *Disk) Level() disk.Level { return d.space.Level() }
 
-// pinnedDivisor limits the files that held snapshots keep to a part of the free space.
+// The obsolete files that paused snapshots keep may take 1/pinnedDivisor of the free space.
 const pinnedDivisor = 4
 
-// PinsTooMuch reports whether the files that only snapshots keep take too much of the disk. That is so long before the
-// disk is full. It is false if the free space is unknown.
+// PinsTooMuch reports whether open snapshots keep too many obsolete files of the state store from being deleted. It becomes
+// true long before the disk is full. It is false if the free space is unknown.
 func (d *Disk) PinsTooMuch(states *statestore.Store) bool {
 	free, total := d.space.Size()
 	return total > 0 && states.Stats().PinnedBytes > free/pinnedDivisor

@@ -37,7 +37,8 @@ type Options struct {
 	Logger        *slog.Logger
 }
 
-// Groups decides what the free space on the disks of a group's nodes means for the group.
+// Groups decides whether a group may accept new data, which needs disk space on a majority of its voters. Nodes tell each
+// other their disk.Level for that. It also moves leaderships away from this node if its disk is nearly full.
 type Groups struct {
 	options Options
 	// isScarce is true if at least one node has no space for new data.

@@ -17,7 +17,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
-// Reporter holds the records and counters that tell operators about damage.
+// Reporter tells operators about damaged data. The stores and the replicas' host call it when they find or repair damage.
+// It counts these events for the metrics, and journals them as findings, which become events of the cluster.
 type Reporter struct {
 	dir         string
 	logger      *slog.Logger

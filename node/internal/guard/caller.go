@@ -17,7 +17,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// caller is the sender of one call. It implements access.Caller.
+// caller is the sender of one gRPC call. Its methods find out from its password or certificate whether it is a node or a
+// user, so that the Guard can check its rights. It implements access.Caller.
 type caller struct {
 	guard  *Guard
 	method string
@@ -48,12 +49,13 @@ type identity struct {
 	unknownCert bool
 	// mayJoin is true for an unknown certificate with which a node may register.
 	mayJoin bool
-	// unproven is the user "default" if the caller has neither TLS nor the password of that user. It decides only about the
+	// unproven is the user "default" if the caller has neither TLS nor that user's password. Its rights apply only to the
 	// calls that need no password.
 	unproven *access.User
 }
 
-// isBelowLevel9 reports whether the cluster is known not to have feature level 9.
+// isBelowLevel9 reports whether the cluster is known to be below feature level 9. From that level on, a node's certificate
+// needs a registered name, and a caller without TLS needs the password of "default", if it has one.
 func (id *identity) isBelowLevel9() bool {
 	return id.shardMap != nil && id.shardMap.Level < protocol.Level9
 }

@@ -15,7 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
-// Limits on the list of recent clients.
+// The guard lists the clients that have called recently, and the permissions that their calls needed. From this list,
+// flotilla access status shows an operator who would be locked out if rights were enforced. These are its limits.
 const (
 	clientsKept = 7 * 24 * time.Hour
 	// clientsMax is the size at which the least recently seen client is evicted.
@@ -32,7 +33,7 @@ const (
 type certificateUse uint8
 
 const (
-	// useUnknown is the value in the records of releases up to 0.8.0.
+	// useUnknown is the value in stored records that lack this field, and for clients without a certificate.
 	useUnknown certificateUse = iota
 	useClient
 	useServer
@@ -112,8 +113,8 @@ type clientsRecord struct {
 	Clients []client
 }
 
-// storedClients is the content of datadir.ClientsFile. Release 0.8.0 ignores Lenient, and so does not mistake these
-// clients for some that enforcing rights would refuse.
+// storedClients is the content of datadir.ClientsFile. Lenient has the clients that only feature level 9 would refuse. They
+// are kept apart, so that they are not mistaken for clients that enforcing rights would refuse.
 type storedClients struct {
 	clientsRecord
 	Lenient []client

@@ -56,7 +56,8 @@ type Guard struct {
 	flotillav1.UnimplementedAccessServer
 
 	options Options
-	// clients has the recent clients. lenient has those that only the rules below feature level 9 admit without a user.
+	// clients lists the recent clients, to show whom enforcing rights would lock out. lenient lists those that are served
+	// without a user only because the cluster is below feature level 9, which has stricter rules.
 	clients, lenient *clientList
 	// restores has what noteRestore has reported.
 	restores notedRestores
@@ -218,7 +219,9 @@ func (c *caller) registersItself(id *identity) bool {
 	return isDirectNode || id.mayJoin
 }
 
-// refusal returns why the caller may not make a call. It returns nil if the call is allowed.
+// refusal returns why the caller may not make a call, or nil if it may. The first cases need no look at a user's rules:
+// id.user is nil for a caller that may do everything. If rights are enforced, a node that registers itself must still have
+// a certificate for the address that it registers.
 func (c *caller) refusal(id *identity, needed permission, request any) (r *access.Refusal, reason string) {
 	name := c.userName()
 	switch register, isRegister := request.(*flotillav1.RegisterRequest); {

@@ -11,7 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
-// Limits of noteRestore.
+// The guard sees every call of a restore, a freeze or a thaw, and records in the cluster's events who has made it. These
+// are the limits of that work.
 const (
 	// eventTimeout is how long a restore waits for its event to be recorded.
 	eventTimeout = 2 * time.Second

@@ -21,7 +21,7 @@ import (
 // recordTimeout is how long GetAccessRecord waits for other nodes.
 const recordTimeout = 500 * time.Millisecond
 
-// GetUsers implements the Access service.
+// GetUsers returns the users and their rules. It is a part of the gRPC service Access, which this file implements.
 func (g *Guard) GetUsers(ctx context.Context, r *flotillav1.GetUsersRequest) (*flotillav1.Users, error) {
 	if r.GetLatest() || r.GetAwaitRevision() != 0 {
 		return g.options.Cluster.UsersRevision(ctx, r)
@@ -42,7 +42,7 @@ func (g *Guard) GetUsers(ctx context.Context, r *flotillav1.GetUsersRequest) (*f
 	return response, nil
 }
 
-// ChangeAccess implements the Access service.
+// ChangeAccess passes a change of the users, or of the enforcement of rights, to the config group.
 func (g *Guard) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
 	// The Redis port calls this method directly, without the interceptor's check.
 	if err := g.checkUsersKnown(ctx); err != nil {
@@ -62,7 +62,7 @@ func (g *Guard) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequ
 	return response, err
 }
 
-// GetAccessRecord implements the Access service.
+// GetAccessRecord returns the recent refusals, and on request the recent clients, of this node or of all nodes.
 func (g *Guard) GetAccessRecord(ctx context.Context, r *flotillav1.GetAccessRecordRequest) (*flotillav1.AccessRecord, error) {
 	merged := g.localRecord(r)
 	m := g.options.Users.Map()

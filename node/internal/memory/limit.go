@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/flow/cgroup"
 )
 
-// Limit finds the node's budget, and follows the limit of its container.
+// Limit derives the node's memory budget from --memory and the cgroup limit, and updates it when that limit changes.
 type Limit struct {
 	// machine is the file system with /proc and /sys.
 	machine fs.FS

@@ -27,7 +27,7 @@ type Peers struct {
 	announced map[raft.NodeID]int
 }
 
-// peerSizes describes the other nodes that count. Its zero value means that none is known.
+// peerSizes describes the other nodes that count, that is, that may have to apply a request. It is zero if none is known.
 type peerSizes struct {
 	smallest admit.Peer
 	// largest is the memory of the largest node, in bytes.
@@ -89,8 +89,8 @@ func (p *Peers) current() peerSizes {
 // Smallest implements admit.Options.SmallestPeer.
 func (p *Peers) Smallest() admit.Peer { return p.current().smallest }
 
-// Warnings says so if this node, which has the given memory, keeps the cluster from taking requests that other nodes
-// could take. It ignores small differences, as between machines of the same size.
+// Warnings warns if this node's memory (ownPeak, in bytes) limits the size of requests in the whole cluster. It ignores
+// differences below a tenth, as between machines of the same size.
 func (p *Peers) Warnings(ownPeak int) []string {
 	sizes := p.current()
 	own := admit.LargestRequestFor(ownPeak)

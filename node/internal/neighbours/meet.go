@@ -18,8 +18,8 @@ import (
 // meetTimeout limits the duration of FindOthers.
 const meetTimeout = 3 * time.Second
 
-// FindOthers looks for other nodes before a cluster is created; see shardctrler.Options. It also returns the addresses at
-// which no node responds. If a --join address is a node's gRPC port by mistake, that node is found too.
+// FindOthers looks for other nodes before a cluster is created, so as not to create a second one. It also returns the
+// addresses at which no node responds. If a --join address is a node's gRPC port by mistake, that node is found too.
 func (g *Neighbours) FindOthers(ctx context.Context) (others []shardctrler.Peer, silent []string) {
 	ctx, cancel := context.WithTimeout(ctx, meetTimeout)
 	defer cancel()

@@ -15,7 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/node/internal/relay"
 )
 
-// remoteDialer connects the node's client to other nodes.
+// remoteDialer connects the Go client that runs inside a node to other nodes. Each connection uses a relay.Route, which
+// goes through a third node if the direct link is broken.
 type remoteDialer struct{ options *Options }
 
 // Dial implements client.Dialer. The client resends requests whose connection breaks.
@@ -36,8 +37,8 @@ func (d remoteDialer) Dial(ctx context.Context, to client.Target, deliver func([
 	return routedConn{conn, route}, nil
 }
 
-// charge charges this node's clients for the time that their requests have taken at another node. That includes attempts
-// that have failed, or that nobody waits for any more.
+// charge adds the time that requests have taken at another node to the accounts of the connections that sent them to this
+// node. That includes attempts that have failed, or that nobody waits for any more.
 func (d remoteDialer) charge(responses []*flotillav1.Response) {
 	for _, r := range responses {
 		if r.GetTimedUs() != nil {

@@ -46,7 +46,8 @@ type Options struct {
 	Go func(work func(context.Context))
 }
 
-// Puller sends the requests of shard moves to the leaders of their source groups.
+// Puller sends the requests with which a group fetches a moving shard from its old group, the source. It finds the source's
+// leader, and leaves retries to its caller. The shard's data arrives in batches, called pages.
 type Puller struct {
 	options Options
 
@@ -64,9 +65,8 @@ func New(o Options) *Puller {
 	return &Puller{options: o, leaders: make(map[raft.GroupID]raft.NodeID), timeouts: make(map[uint64]time.Duration)}
 }
 
-// Pull sends a request and calls done with the response, from a goroutine of its own. The
-// response is nil if no node has responded. Each move has at most one request in progress.
-// Echoes may run beside it, because they carry no move ID and so do not change its timeout.
+// Pull sends a request and calls done from another goroutine, with the response or with nil if no node has responded. Each
+// move has at most one request in progress. Round-trip probes have no move ID, and may run beside it.
 func (p *Puller) Pull(q *flotillav1.PullRequest, done func(*flotillav1.PullResponse)) {
 	p.options.Go(func(ctx context.Context) {
 		timeout := p.takeTimeout(q.GetMigration())

@@ -45,7 +45,8 @@ type Options struct {
 	IsStopping    func() bool
 }
 
-// Tracker knows what a node waits for.
+// Tracker decides whether a node is ready, for /readyz and the gRPC health service, and lists what it still waits for.
+// After a restart that includes its replicas catching up, so that a rolling restart may then stop the next node.
 type Tracker struct {
 	options Options
 	replays replays

@@ -30,7 +30,8 @@ type Options struct {
 	OnProblem func(filecheck.Problem)
 }
 
-// Open is like statestore.Open, but sets a damaged state aside if other nodes can replace it.
+// Open is like statestore.Open, but also handles a store that is too damaged to open. If other nodes have undamaged (whole)
+// replicas of all its groups, it moves the old files aside and opens a new store, which snapshots then fill.
 func Open(ctx context.Context, o Options) (*statestore.Store, error) {
 	identity, _ := o.Log.Identity()
 	states, err := o.openCurrent()

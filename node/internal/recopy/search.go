@@ -53,7 +53,8 @@ func canReplace(other *flotillav1.LocalReplica, start logStart) bool {
 	return isWhole && raft.Index(other.GetLastIndex()) >= start.index && raft.Term(other.GetLastTerm()) >= start.term
 }
 
-// replicaSearch looks for a whole replica of each group on other nodes.
+// replicaSearch looks for an undamaged (whole) replica of each of this node's groups on other nodes. Open discards a
+// damaged state store only after the search has succeeded, because those replicas have to replace it.
 type replicaSearch struct {
 	self raft.NodeID
 	dial func(addr string) (grpc.ClientConnInterface, error)

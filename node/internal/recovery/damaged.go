@@ -13,8 +13,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
-// replaceState repairs the damaged replica of the config group. It builds the new state in
-// memory, and installs it like a snapshot, which is atomic and removes the replica's mark of damage.
+// replaceState repairs the damaged replica of the config group in a stopped node, before Recover makes it the group's only
+// member. A complete log is simply replayed. Otherwise it builds the new state in memory, and installs it like a snapshot,
+// which is atomic and removes the replica's mark of damage.
 func (r *Remains) replaceState(fs vfs.FS, dataDir string, log *logstore.Store) (err error) {
 	states, err := openStoppedStates(fs, dataDir, log)
 	if err != nil {

@@ -24,7 +24,8 @@ type stream interface {
 	Recv() (*flotillav1.RelayPiece, error)
 }
 
-// pipe copies bytes between a stream and a socket.
+// pipe copies bytes both ways between a gRPC stream and a socket. Two pipes carry a relayed connection: one at the node
+// that dials, and one at the third node, which has the socket to the target.
 type pipe struct {
 	stream stream
 	// sendMu serializes the calls of stream.Send.

@@ -38,7 +38,8 @@ const (
 	quietTime  = 250 * time.Millisecond
 )
 
-// Route dials the connections of one owner, such as a gRPC connection, to one node.
+// Route dials the connections to one node for its owner, such as a gRPC client connection. If the node does not respond
+// directly, the route asks other nodes (relays) to forward the connection, until the direct link works again.
 type Route struct {
 	relay        *Relay
 	ownerResends bool

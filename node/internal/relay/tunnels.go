@@ -26,7 +26,8 @@ const (
 	stallTime = 100 * time.Millisecond
 )
 
-// Tunnels is the service that connects clients to other members. All fields except Buffers are required.
+// Tunnels is the service through which a client connects to a node that it cannot reach directly. A tunnel is a gRPC stream
+// whose bytes this node forwards to that node. All fields except Buffers are required.
 type Tunnels struct {
 	flotillav1.UnimplementedTunnelsServer
 	Relay *Relay

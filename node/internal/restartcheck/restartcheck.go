@@ -18,8 +18,9 @@ const (
 	restartCheckHungAfter = 10 * time.Second
 )
 
-// Checker runs Options.CheckRestart in at most one goroutine, and caches the result. A file read cannot be
-// canceled, so that goroutine may outlive the node. It therefore uses no other part of the node.
+// Checker finds out whether the node could restart with its current configuration files, for the cluster's status. It runs
+// node.Options.CheckRestart in at most one goroutine, and caches the result. A file read cannot be canceled, so that
+// goroutine may outlive the node. It therefore uses no other part of the node.
 type Checker struct {
 	// mu guards the fields below. It is not held during a check.
 	mu sync.Mutex

@@ -15,13 +15,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol/localread"
 )
 
-// RoutedLane is a connection's lane of the node's client; see nodeapi.Lane.
+// RoutedLane sends a connection's requests the usual way, through the router of the node's own client.
 type RoutedLane interface {
 	Submit(request *flotillav1.Request, done func(*flotillav1.Response, error))
 	SetSerial()
 }
 
-// Lane runs the requests of one Redis connection. It implements resp.Lane.
+// Lane runs the requests of one Redis connection. It gives a frame of reads (a batch of small commands for one group)
+// straight to this node's replica of that group, and everything else to the RoutedLane. It implements resp.Lane.
 type Lane struct {
 	replicas *Replicas
 	routed   RoutedLane
@@ -34,13 +35,13 @@ type Lane struct {
 // NewLane returns a lane that passes on to the routed lane whatever the node's replicas do not answer.
 func (r *Replicas) NewLane(routed RoutedLane) *Lane { return &Lane{replicas: r, routed: routed} }
 
-// SetSerial is like nodeapi.Lane.SetSerial.
+// SetSerial declares that the caller orders its requests itself. Only then may reads bypass the router.
 func (l *Lane) SetSerial() {
 	l.isSerial = true
 	l.routed.SetSerial()
 }
 
-// Submit is like nodeapi.Lane.Submit.
+// Submit starts a request, and calls done with its result.
 func (l *Lane) Submit(request *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	replica, shard, commands := l.replicas.find(request.Frame)
 	if replica != nil && commands > 1 {

@@ -23,7 +23,8 @@ type Node struct {
 	ShareMoment func(moment int64) int64
 }
 
-// Replicas knows which groups have a replica on this node, and which of those are paused. All lanes of a node share it.
+// Replicas finds the replica on this node that can answer a frame (a batch of small reads for one group) without the
+// router. It also tracks which replicas are avoided for a while after a failure. All Redis connections share it.
 type Replicas struct {
 	node  Node
 	table atomic.Pointer[table]

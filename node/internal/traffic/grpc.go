@@ -17,6 +17,8 @@ import (
 	"github.com/flotilla-kv/flotilla/node/internal/compression"
 )
 
+// This file has the gRPC codecs and interceptors through which Peers counts and compresses the messages between nodes.
+
 // addrHeader is the key of the metadata with the caller's Options.Addr.
 const addrHeader = "flotilla-node-addr-bin"
 

@@ -23,7 +23,8 @@ type Options struct {
 	Compression string
 }
 
-// Peers knows how to send to each other node. It is safe for concurrent use.
+// Peers counts the bytes that this node sends to each zone, and compresses the messages to nodes in other zones. It is safe
+// for concurrent use.
 type Peers struct {
 	options    Options
 	compressor *compression.Compressor

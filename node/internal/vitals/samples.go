@@ -18,9 +18,8 @@ const vitalsEvery = 10 * time.Second
 // short burst raises no alert.
 const slowSpanMin = time.Minute
 
-// history turns the node's cumulative counters into counts for recent periods. It takes a
-// sample when it is asked. It needs no timer, because the leader of the config group keeps
-// asking.
+// history turns the node's cumulative counters into counts for recent periods, for the health figures (vitals) in its
+// reports. It takes a sample when it is asked. It needs no timer, because the config group's leader keeps asking.
 type history struct {
 	inVirtualTime bool
 	// sharedBy is as in Sources. Go cannot tell which node has used the time of the process, so each gets an equal part.

@@ -39,7 +39,8 @@ type Sources struct {
 	InVirtualTime bool
 }
 
-// Recorder measures the vitals of a node.
+// Recorder measures a node's vitals: figures about its recent health, such as memory use, failed requests and slow syncs.
+// The node reports them to the config group, and the cluster's status turns them into warnings.
 type Recorder struct {
 	sources Sources
 	history history

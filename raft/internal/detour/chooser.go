@@ -35,7 +35,8 @@ const (
 	None
 )
 
-// Chooser picks the routes of the messages to one peer. Its zero value is ready.
+// Chooser decides which Raft messages to one peer take the main stream, and which take a second one, the detour. The large
+// entries of a busy group take the detour, so that they do not delay other groups. Its zero value is ready.
 type Chooser struct {
 	flights map[raft.GroupID]*flight
 	// bytes is what all groups have in flight on each route.
@@ -101,7 +102,8 @@ func (c *Chooser) addFlight(group raft.GroupID) *flight {
 	return c.flights[group]
 }
 
-// settle removes what is no longer in flight. Entries after PrevLogIndex were lost or replaced, because the leader has gone back.
+// settle removes the messages that are no longer in flight: those that are acknowledged, and those after PrevLogIndex. The
+// leader has backed up in its log, so the latter were lost or replaced.
 func (c *Chooser) settle(f *flight, a *raft.AppendEntries) {
 	f.isRecent = true
 	for len(f.sends) > 0 && f.sends[0].last <= a.Acknowledged {

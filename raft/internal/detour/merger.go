@@ -5,7 +5,9 @@ import "github.com/flotilla-kv/flotilla/raft"
 // overheadBytes estimates the memory of a held message and of each of its entries, without their data.
 const overheadBytes = 128
 
-// Merger joins a main stream and its detour. Stubs are numbered from 1. Its zero value is ready.
+// Merger restores the order of each group's AppendEntries at the receiver. Large messages arrive on a second stream, the
+// detour, and the main stream has a stub in their place: the message without its entries. Merger holds back a group's later
+// AppendEntries until the full message has arrived. Stubs are numbered from 1. Its zero value is ready.
 type Merger struct {
 	// settled is the number of the last stub whose message has arrived or is lost.
 	settled uint64
@@ -25,7 +27,7 @@ func (h *heldMessage) body() *raft.AppendEntries { return h.Body.(*raft.AppendEn
 
 func (h *heldMessage) isHeartbeat() bool { return !h.isStub && len(h.body().Entries) == 0 }
 
-// isHeartbeatBeyond reports whether h is a heartbeat that refers to later entries than the previous message of its leader has.
+// isHeartbeatBeyond reports whether h is a heartbeat whose PrevLogIndex lies after the end of the previous message.
 func (h *heldMessage) isHeartbeatBeyond(previous *raft.Message) bool {
 	a, isAppend := previous.Body.(*raft.AppendEntries)
 	return h.isHeartbeat() && isAppend && previous.Group == h.Group && previous.Term == h.Term &&

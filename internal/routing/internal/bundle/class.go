@@ -8,7 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Candidate describes a transaction that may become a member.
+// Candidate describes a transaction that may be merged with others into one transaction, a bundle, and so become one of its
+// members. Only candidates of the same class are merged, and this file computes that class.
 type Candidate struct {
 	// Groups lists the groups of its keys, in ascending order and without duplicates.
 	Groups []raft.GroupID
@@ -46,7 +47,8 @@ const (
 	writeWeight = 4
 )
 
-// class is what the members of a bundle have in common.
+// class is what the members of a bundle have in common: the groups that they use and, for writes, a hot key. A key is hot
+// if several writes in progress use it, so that they would otherwise queue for its lock.
 type class struct {
 	// groups is a hash of their groups. It is 0 for reads that use most groups.
 	groups uint64
@@ -114,9 +116,9 @@ func (u keyUsers) remove(keys []Key) {
 	}
 }
 
-// classOfWrite returns the class of a write whose keys add has returned. Its hot key is the one with the most users in the
-// lowest group that has any. ok is false if no participant has a hot key: the home, which is the highest group, takes no
-// locks.
+// classOfWrite returns the class of a write, given the keys that add has returned for it. Its hot key is the most used one
+// in the lowest group that has any. ok is false if there is none, or only in the highest group: that group decides the
+// transaction, and takes no locks.
 func (u keyUsers) classOfWrite(c *Candidate, keys []Key) (_ class, ok bool) {
 	result := class{groups: hashOf(c.Groups), results: c.Results, isLockingRead: c.IsLockingRead}
 	usersMax := 0

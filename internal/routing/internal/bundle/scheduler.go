@@ -26,8 +26,9 @@ const (
 	idleQueuesMin = 64
 )
 
-// Scheduler collects candidates into bundles. M identifies a call. The methods that return a bundle return nil, or a
-// bundle that the caller must send now and pass to End later.
+// Scheduler merges similar transactions of a client (a class) into one transaction (a bundle), to save requests and lock
+// waits. While one bundle of a class is in flight, the next one fills. M identifies a call. The methods that return a
+// bundle return nil, or a bundle that the caller must send now and pass to End later.
 type Scheduler[M any] struct {
 	// CallsMin is how many calls of a class must be in progress before they share bundles, the next one included.
 	// For writes, it is how many must use a key.
@@ -57,7 +58,7 @@ type queue[M any] struct {
 	inFlight int
 }
 
-// Bundle is a list of members.
+// Bundle is a list of calls, its members, that are sent as one transaction.
 type Bundle[M any] struct {
 	queue *queue[M]
 	seats []*Seat[M]

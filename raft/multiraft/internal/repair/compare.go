@@ -8,7 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// Finding is the kind of a Verdict. multiraft.Finding describes the values.
+// Finding says whether a replica has the same data as the others. This file decides that from the digests that a group's
+// replicas have computed for one key range at the same log index. multiraft.Finding describes the values.
 type Finding uint8
 
 // The findings of a comparison.
@@ -29,8 +30,8 @@ type Verdict struct {
 	NeedsCopy bool
 }
 
-// Reading is one member's response in a comparison. It no longer counts as complete once a read of its source has
-// failed, even a later one.
+// Reading is one member's response in a comparison: the digest of a bounded key range (a piece), or an error. It no longer
+// counts as complete once a read of its source has failed, even a later one.
 type Reading struct {
 	*Source
 	IsVoter bool

@@ -22,8 +22,9 @@ const (
 	Contradicts
 )
 
-// CrossCheck compares the records of a replica with a piece that another replica has read. It skips damaged parts of
-// the first replica in exponentially growing steps, because failed reads are slow.
+// CrossCheck compares the records of a possibly damaged replica with a piece: the records of a bounded key range that
+// another replica has read. A repair uses it so that it does not copy wrong records. It skips the damaged parts in
+// exponentially growing steps, because failed reads are slow.
 type CrossCheck struct {
 	// keys is the range that is left to compare, and records holds the records of the piece in that range.
 	keys    statestore.KeyRange

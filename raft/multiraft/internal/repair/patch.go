@@ -9,6 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
+// A patch repairs a replica by copying its unreadable key ranges from other replicas, in bounded pieces. This file decides
+// which replica supplies a piece, and whether a further replica, a witness, has confirmed it.
+
 // Reasons why a patch fails.
 var (
 	// ErrDisputed ends a patch whose PieceCheck has returned Refuse.

@@ -18,7 +18,8 @@ var (
 	ErrHalted    = errors.New("it waits for a repair")
 )
 
-// Source is what the reads at one checkpoint have shown about a replica.
+// Source is what the reads at one checkpoint have shown about a replica. A checkpoint is a log index at which all replicas
+// keep a view of their state, so that they can be compared, or repaired from each other.
 type Source struct {
 	Member raft.Member
 	// Err is the first read error. Later reads return it at once, so that a slow replica costs only one timeout.
@@ -36,7 +37,8 @@ func (s *Source) needsCopy() bool {
 // isAbsent reports whether a read has failed, but the replica may answer at a later checkpoint.
 func (s *Source) isAbsent() bool { return s.Err != nil && !s.needsCopy() }
 
-// Piece holds the first records of a range. Its fields are those of transport.Piece, which describes them.
+// Piece is the result of one read: the first records of a key range, or only their digest. Next is the key at which to
+// continue. The fields are those of transport.Piece, which describes the others.
 type Piece struct {
 	Status      PieceStatus
 	Next        []byte

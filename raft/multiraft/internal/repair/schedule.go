@@ -18,7 +18,7 @@ const (
 	// The pause is extended by patchPauseFactor times the duration of the failed attempt, because the replica applies
 	// nothing during an attempt.
 	patchPauseFactor = 4
-	// witnessPause is the pause between the attempts of a patch that waits for a witness.
+	// witnessPause is the pause between attempts that wait for a witness: a third replica that confirms the records.
 	witnessPause = 500 * time.Millisecond
 	// leaderPatchDelay gives a damaged leader time to transfer its leadership first, because patching a leader delays
 	// all requests.
@@ -72,8 +72,8 @@ func (s State) canPatch() bool {
 	return s.HasUnreadableRanges || needsOnlyResuming
 }
 
-// Schedule decides when a damaged replica tries a patch, and when it accepts a snapshot instead. The zero value is the
-// schedule of an undamaged replica.
+// Schedule decides when a damaged replica tries a patch, which fetches only its unreadable key ranges from other replicas,
+// and when it accepts a whole snapshot instead. The zero value is the schedule of an undamaged replica.
 type Schedule struct {
 	// since is when the replica learned of its damage.
 	since time.Time

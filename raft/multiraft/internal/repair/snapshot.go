@@ -145,6 +145,8 @@ func (c *SnapshotCheck) Step(now time.Time, follower Follower, comparison Compar
 	return action
 }
 
+// advance moves on to the next range if a witness has confirmed this one. Otherwise it waits for an absent witness, and
+// then retries a few times. After that it skips a range in which a witness is damaged, or ends the whole comparison.
 func (c *SnapshotCheck) advance(follower Follower, comparison Comparison) Action {
 	e := comparison.evidence()
 	c.leaderFinding = e.leaderFinding
