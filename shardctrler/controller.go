@@ -232,7 +232,7 @@ func (c *Controller) Attach(id Identity, host Host) {
 
 // Start starts the background work: registering the node, following the map, and reconciling.
 func (c *Controller) Start() {
-	loops := []func(context.Context){c.register, c.reclaimName, CertificatesOf(c).keepRegistered, c.maps.run, c.saveMaps, c.confirmReplica, c.followUsers, c.reconcile, c.compareInBackground, c.yieldOldGroups}
+	loops := []func(context.Context){c.register, c.reclaimName, CertificatesOf(c).keepRegistered, c.maps.run, c.saveMaps, c.confirmReplica, c.followUsers, c.reconcile, c.compareInBackground, oldData{c}.yieldGroups}
 	for _, run := range loops {
 		c.running.Go(func() { run(c.ctx) })
 	}

@@ -28,7 +28,7 @@ import (
 //  4. The leaders of the other groups see the level in the shard map, and commit it.
 //
 // A leader of release 0.8.0 takes step 3 only if all members answer, and serves at the old level meanwhile. So a node
-// of this build leaves the lead of groups to such nodes; see yieldOldGroups.
+// of this build leaves the lead of groups to such nodes; see yieldGroups.
 
 const (
 	// oldDataPause is the time between two rounds of questions to the members.
@@ -57,7 +57,7 @@ func (c *Controller) StartOnOldData(isForced bool, open func() bool) {
 	c.oldDataWait.Store(new("the other nodes, to upgrade old data"))
 	c.running.Go(func() {
 		defer c.oldDataWait.Store(nil)
-		if c.awaitMembers(c.ctx, isForced) && open() {
+		if (oldData{c}).awaitMembers(c.ctx, isForced) && open() {
 			c.Start()
 		}
 	})
@@ -71,14 +71,18 @@ func (c *Controller) CheckOpened() error {
 	return nil
 }
 
+// oldData takes the steps of this node that need the other members.
+type oldData struct{ c *Controller }
+
 // awaitMembers returns true as soon as this node may prepare its files, or false if ctx ends first.
-func (c *Controller) awaitMembers(ctx context.Context, isForced bool) bool {
+func (o oldData) awaitMembers(ctx context.Context, isForced bool) bool {
+	c := o.c
 	m := c.maps.Current()
 	if m == nil { // The node has stopped during its registration, so it has no replica.
 		return true
 	}
 	for began := time.Now(); ; {
-		members := askMembers(ctx, newClusterLevels(m, nil), localUpgradeSteps{c}).nodes
+		members := askMembers(ctx, newClusterLevels(m, nil), localUpgradeSteps(o)).nodes
 		if ctx.Err() != nil { // The members may only seem silent.
 			return false
 		}
@@ -143,9 +147,10 @@ func raiseToServing(in TurnInput) topology.RaiseLevel {
 	return command
 }
 
-// yieldOldGroups hands the groups that this node leads to nodes of an earlier release, until the cluster has
+// yieldGroups hands the groups that this node leads to nodes of an earlier release, until the cluster has
 // protocol.Serving. Those nodes can serve them meanwhile, and this one cannot. It keeps the config group, which it raises.
-func (c *Controller) yieldOldGroups(ctx context.Context) {
+func (o oldData) yieldGroups(ctx context.Context) {
+	c := o.c
 	for ctx.Err() == nil {
 		changed, m := c.maps.Changed(), c.maps.Current()
 		_, host, _ := c.parts()
@@ -155,19 +160,19 @@ func (c *Controller) yieldOldGroups(ctx context.Context) {
 		case m.Level >= protocol.Serving:
 			return
 		default:
-			c.yieldGroups(ctx, host, m)
+			o.yieldOnce(ctx, host, m)
 			sleep(ctx, oldDataPause, changed)
 		}
 	}
 }
 
-func (c *Controller) yieldGroups(ctx context.Context, host Groups, m *shardmap.Map) {
+func (o oldData) yieldOnce(ctx context.Context, host Groups, m *shardmap.Map) {
 	led := slices.DeleteFunc(host.Statuses(), func(g GroupStatus) bool { return !g.IsLeader || g.Group == raft.ConfigGroup })
 	if len(led) == 0 {
 		return
 	}
 	responses := make(map[raft.NodeID]*flotillav1.PrepareLevelResponse)
-	for _, n := range askMembers(ctx, newClusterLevels(m, nil), localUpgradeSteps{c}).nodes {
+	for _, n := range askMembers(ctx, newClusterLevels(m, nil), localUpgradeSteps(o)).nodes {
 		responses[n.id] = n.response
 	}
 	for _, g := range led {

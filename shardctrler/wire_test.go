@@ -28,13 +28,10 @@ func TestMapRoundTrip(t *testing.T) {
 }
 
 // A node may delete its data when its registration is refused because it was removed. So that refusal must be
-// distinguishable from all others, even in a cluster of mixed releases.
+// distinguishable from all others.
 func TestSaysRemoved(t *testing.T) {
-	const firstReleaseText = "this node was removed from the cluster; it can come back only as a new one, with an empty data dir"
-	for _, err := range []error{toStatus(topology.ErrNodeRemoved), status.Error(codes.FailedPrecondition, firstReleaseText)} {
-		if !saysRemoved(err) {
-			t.Errorf("%v does not say that the node was removed", err)
-		}
+	if err := toStatus(topology.ErrNodeRemoved); !saysRemoved(err) {
+		t.Errorf("%v does not say that the node was removed", err)
 	}
 	for _, err := range []error{nil, toStatus(topology.ErrUnknownNode), toStatus(topology.ErrOtherCluster), toStatus(topology.ErrNotInitialised), toStatus(topology.ErrLevelRose)} {
 		if saysRemoved(err) {

@@ -158,8 +158,8 @@
 // # Memory
 //
 // The node's admission gate (package admit) accounts for the memory of each connection, which it calls an owner. A
-// connection may use a small allowance freely. Beyond that it needs a reservation, which is memory granted for a short
-// time, or a reservation. A server without [Options.Admission] has a private gate, which counts commands and replies
+// connection may use a small allowance freely. Beyond that it needs memory from the gate: a grant for a short
+// time, or a lasting reservation. A server without [Options.Admission] has a private gate, which counts commands and replies
 // against [Options.HeldBytesMax].
 //
 //   - A large command gets a reservation as soon as its header states its length. A deep pipeline gets reservations of

@@ -27,5 +27,6 @@
 //	moved.go      which commands must follow one that got MOVED
 //	conn.go       what these decisions know about a connection
 //	replies.go    the replies to CLUSTER and SENTINEL
+//	switches.go   when a Sentinel client is told of another master
 //	channels.go   the names of Sentinel's channels
 package finder
