@@ -4,9 +4,6 @@ import (
 	"reflect"
 	"testing"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 

@@ -129,7 +129,7 @@ func (s NodeState) String() string {
 
 // Owner returns the shard of a key and its assignment. The group is 0 if no group serves the shard yet.
 func (m *Map) Owner(key []byte) (ShardID, Assignment) {
-	s := Shard(key, len(m.Shards))
+	s := m.Sharding().Shard(key)
 	return s, m.Shards[s]
 }
 

@@ -41,3 +41,12 @@ func TestInvalidShardings(t *testing.T) {
 		t.Error("an unknown hash was accepted")
 	}
 }
+
+func TestTheOwnerOfAKeyFollowsTheHash(t *testing.T) {
+	m := &Map{Hash: Slots, Shards: make([]Assignment, 16)}
+	m.Shards[11].Group = 7
+	// Redis Cluster puts "foo" into slot 12182 of 16384.
+	if shard, owner := m.Owner([]byte("foo")); shard != 11 || owner.Group != 7 {
+		t.Errorf("got shard %d of group %d, want shard 11 of group 7", shard, owner.Group)
+	}
+}
