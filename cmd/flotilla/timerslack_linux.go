@@ -21,7 +21,7 @@ func init() { runtime.LockOSThread() }
 
 // relaxTimers makes the Go runtime's monitor thread (sysmon) sleep longer. While any goroutine is in a system call,
 // the monitor wakes every 20 us. In a server that constantly syncs its log, these context switches take a third of
-// all CPU time.
+// all CPU time, as "redis-benchmark -c 1 -t set" shows at a single node that is built without this function.
 //
 // The monitor starts before main, and threads inherit their slack. So the process re-executes itself once, keeping
 // its PID. Call relaxTimers before the process reads or opens anything, or listens for signals. It leaves a slack

@@ -21,23 +21,6 @@ func openSocket(c *net.TCPConn) (_ socket, ok bool) {
 
 func (s socket) control(f func(fd int)) { _ = s.raw.Control(func(fd uintptr) { f(int(fd)) }) }
 
-func (s socket) tryWriter() TryWrite {
-	// These variables are outside of the functions, so that a write allocates nothing.
-	var data []byte
-	var written int
-	writeOnce := func(fd uintptr) (isDone bool) {
-		written, _ = syscall.Write(int(fd), data) // Unlike with unix.Write, the race detector sees that it precedes the read.
-		return true
-	}
-	return func(b []byte) int {
-		data = b
-		written = 0
-		_ = s.raw.Write(writeOnce)
-		data = nil
-		return max(written, 0)
-	}
-}
-
 func set(fd, level, option, value int) { _ = unix.SetsockoptInt(fd, level, option, value) }
 
 // segmentBytesMax is the payload of a jumbo frame.

@@ -14,7 +14,6 @@ func openSocket(*net.TCPConn) (_ socket, ok bool) { return socket{}, false }
 
 func prepareListener(*net.TCPListener) {}
 
-func (socket) tryWriter() TryWrite              { return nil }
 func (socket) canGrow() bool                    { return false }
 func (socket) resizeReceiveBuffer(from, to int) {}
 func (socket) lockReceiveBuffer() int           { return 0 }

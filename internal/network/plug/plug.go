@@ -8,7 +8,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/flow/sockets"
 )
 
 // Plug wraps the network of a node that shares its process with others, as in flotilla dev. Pulling it breaks all
@@ -114,9 +113,6 @@ func (c *conn) CloseWrite() error {
 	}
 	return errors.ErrUnsupported
 }
-
-// TryWriter is for sockets.TryWriteOf.
-func (c *conn) TryWriter() sockets.TryWrite { return sockets.TryWriteOf(c.Conn) }
 
 // listener stays open when the plug is pulled, because a node treats the closing of its port as a fatal error.
 type listener struct {

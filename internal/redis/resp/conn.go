@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
-	"github.com/flotilla-kv/flotilla/internal/flow/sockets"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 	"github.com/flotilla-kv/flotilla/internal/redis/resp/internal/finder"
@@ -129,7 +128,6 @@ func newConn(s *Server, nc net.Conn, p port, id uint64) *conn {
 	c.output = newOutput(nc, c.pipe, s)
 	c.input = newInput(&c.output.socket, s)
 	c.pipe.input = c.input
-	c.pipe.lone = loneReplies{tryWrite: sockets.TryWriteOf(nc), socket: &c.output.socket, buffers: &s.buffers}
 	c.pipe.stallTime = s.options.WriteTimeout / 4
 	c.pipe.replies.recorder = recorder{stats: &s.stats, nc: nc, profile: &c.profile, login: c.mailbox.login}
 	c.resetSession()

@@ -50,7 +50,6 @@
 //	          pipe.go, admission.go, reread.go, windows.go, outbox.go   How do reader, writer and cluster work at once? What waits for memory?
 //	          request.go                 What does the server keep of a request in flight?
 //	replies   results.go                 How does a response of the cluster become a reply?
-//	          lonereply.go               Which replies need no writer?
 //	          replies.go                 How do replies stay in order, and how much memory may they take?
 //	          stats.go, forwarding.go    What is counted?
 //	          replyslot.go, inbox.go     What does the server know about one reply? Which messages wait?

@@ -50,7 +50,6 @@ type pipe struct {
 	state    pipeState
 
 	linger linger
-	lone   loneReplies
 
 	// stallTime is how long a write may block before the output counts as stalled.
 	stallTime time.Duration
@@ -350,9 +349,6 @@ func (p *pipe) answered(r *request, resp *flotillav1.Response, err error) {
 	p.order.HandleAnswer(time.Now(), &r.Request, &answer, out)
 	r.fillReplies(&p.replies, p.cluster, out, resp, err)
 	p.takeOutput(out)
-	if p.state == pipeOpen && p.replies.ring.complete() {
-		p.lone.write(&p.replies)
-	}
 	p.resume()
 	p.replies.reportPending()
 	if len(p.toSubmit) > 0 || (p.replies.ring.complete() && !p.shouldLinger()) {

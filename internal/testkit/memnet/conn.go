@@ -148,20 +148,6 @@ func (c *conn) send(p []byte) {
 	c.host.net.transmit(l)
 }
 
-// TryWriter returns a function that writes without waiting, as sockets.TryWriteOf does for a real connection.
-func (c *conn) TryWriter() func(p []byte) (written int) {
-	return func(p []byte) int {
-		c.host.net.mu.Lock()
-		defer c.host.net.mu.Unlock()
-		fitBytes := min(len(p), windowBytes-c.out.bytes)
-		if fitBytes <= 0 || !c.out.endAt.IsZero() || c.out.readerClosed {
-			return 0
-		}
-		c.send(p[:fitBytes])
-		return fitBytes
-	}
-}
-
 func (c *conn) opError(op string, err error) error {
 	return &net.OpError{Op: op, Net: "tcp", Source: c.LocalAddr(), Addr: c.RemoteAddr(), Err: err}
 }

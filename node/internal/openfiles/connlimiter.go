@@ -14,7 +14,6 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
-	"github.com/flotilla-kv/flotilla/internal/flow/sockets"
 	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 )
 
@@ -208,6 +207,3 @@ func (l *ConnLimiter) checkCall(ctx context.Context) error {
 	}
 	return nil
 }
-
-// TryWriter is for sockets.TryWriteOf.
-func (c *limitedConn) TryWriter() sockets.TryWrite { return sockets.TryWriteOf(c.Conn) }
