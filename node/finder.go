@@ -25,7 +25,7 @@ func (n *Node) serveFinder(ctx context.Context, hasRestarted bool) {
 		peers = redisbackend.RestartedPeers{Peers: base}
 	}
 	isRegistered := func() bool {
-		m := n.ctrl.Maps().Current()
+		m := servingMaps{n.ctrl.Maps()}.Current() // The Redis port sees no other map.
 		return m != nil && slices.ContainsFunc(m.Nodes, func(node shardmap.Node) bool { return node.ID == peers.Self() })
 	}
 	// Open no finder port if the system has chosen the Redis port (port 0). The finder port's number follows from it, and

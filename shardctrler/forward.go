@@ -108,6 +108,9 @@ func forwardTo[A any](ctx context.Context, c *Controller, local func(context.Con
 	ctx, cancel := withCallTimeout(ctx)
 	defer cancel()
 	var none A
+	if err := c.CheckOpened(); err != nil {
+		return none, err
+	}
 	pauses := backoff.Backoff{First: forwardBackoffMin, Max: forwardBackoffMax, Factor: 1.5}
 	for tries, timeout := 0, forwardTimeout; ; tries, timeout = tries+1, 2*timeout {
 		viewChanged := c.viewChanged()

@@ -56,8 +56,8 @@ func isAllowedBelowServing(command topology.Command) bool {
 func (c *Controller) StartOnOldData(isForced bool, open func() bool) {
 	c.oldDataWait.Store(new("the other nodes, to upgrade old data"))
 	c.running.Go(func() {
-		defer c.oldDataWait.Store(nil)
 		if (oldData{c}).awaitMembers(c.ctx, isForced) && open() {
+			c.oldDataWait.Store(nil)
 			c.Start()
 		}
 	})
@@ -86,12 +86,14 @@ func (o oldData) awaitMembers(ctx context.Context, isForced bool) bool {
 		if ctx.Err() != nil { // The members may only seem silent.
 			return false
 		}
-		mayRaise, waitingFor := mayRaiseFiles(members, isForced && time.Since(began) >= forcedAfter)
+		isPatient := time.Since(began) < forcedAfter
+		mayRaise, waitingFor := mayRaiseFiles(members, isForced && !isPatient)
 		if mayRaise {
 			c.logger.Info("upgrading the data of an earlier release", "level", protocol.Serving)
 			return true
 		}
-		if last := c.oldDataWait.Swap(&waitingFor); *last != waitingFor {
+		// A forced node that is about to go on has nothing to advise.
+		if isAdvice := !isForced || !isPatient; isAdvice && *c.oldDataWait.Swap(&waitingFor) != waitingFor {
 			c.logger.Warn("the data is of an earlier release, and no replica runs yet", "waiting_for", waitingFor)
 		}
 		sleep(ctx, oldDataPause)

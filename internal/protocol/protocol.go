@@ -116,7 +116,8 @@ func CheckServing(level uint32) error {
 	if level >= Serving {
 		return nil
 	}
-	return fmt.Errorf("the cluster has feature level %d, and this release needs level %d: see flotilla upgrade status", max(Lowest, level), Serving)
+	return fmt.Errorf("the cluster has feature level %d, and this release needs level %d. Use the cluster's own release, "+
+		"or upgrade the cluster: flotilla upgrade status says how", max(Lowest, level), Serving)
 }
 
 // releases maps each level to the first release that supports it.

@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/redis/go-redis/v9"
+
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
@@ -80,6 +82,9 @@ func TestARollFromAnOldReleaseWaitsAndGoesBack(t *testing.T) {
 	c.Stop(2)
 	c.startWithUpgradeData(2)
 	c.waitWaiting(2, "(n1, n2): stop all nodes")
+	if text := c.MustRun("upgrade", "status"); !strings.Contains(text, "stop all nodes") || strings.Contains(text, "restart it") {
+		t.Errorf("upgrade status must advise a stop of all nodes, and no further roll:\n%s", text)
+	}
 	data.check()
 	c.Kill(2)
 	c.start(2, old)
@@ -96,14 +101,20 @@ func TestAnOldClusterIsRaisedWithoutANode(t *testing.T) {
 	c.start(1, current)
 	c.waitWaiting(0, "the other nodes (n3)")
 	c.waitWaiting(1, "the other nodes (n3)")
-	if _, stderr, _ := c.Run("status"); !strings.Contains(stderr, "--upgrade-data") {
-		t.Errorf("status prints %q, want what the nodes wait for", stderr)
+	for _, args := range [][]string{{"status"}, {"node", "remove", "n3"}} {
+		if _, stderr, _ := c.Run(args...); !strings.Contains(stderr, "--upgrade-data") {
+			t.Errorf("%v prints %q, want what the nodes wait for", args, stderr)
+		}
 	}
 
 	c.Kill(1)
 	c.startWithUpgradeData(1)
 	c.waitRaised()
 	data.check()
+	c.WaitReady(0)
+	if err := c.RedisWith(redis.Options{Addr: c.FinderAddr(0)}).Ping(t.Context()).Err(); err != nil {
+		t.Errorf("the finder port has not opened after the raise: %v", err)
+	}
 	if events := c.MustRun("events"); !strings.Contains(events, "silent nodes: ") {
 		t.Errorf("the events do not name the silent node:\n%s", events)
 	}

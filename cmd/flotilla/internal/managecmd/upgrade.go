@@ -113,6 +113,13 @@ func printUpgrade(out io.Writer, s *flotillav1.UpgradeStatus) error {
 		return err
 	}
 	fmt.Fprintln(out)
+	if s.Level < levels.Serving {
+		// The nodes' own advice is to restart them one by one, which would take the groups' majorities away.
+		fmt.Fprintf(out, "release %s serves only from feature level %d on, so do not start it node by node: such a node runs no replica, and shows as down\n"+
+			"either stop all nodes and start them with it, or first upgrade to %s and run \"flotilla upgrade finish\" with that release\n",
+			levels.Release(levels.Highest), levels.Serving, levels.Release(levels.Serving))
+		return nil
+	}
 	for _, what := range s.WaitingFor {
 		fmt.Fprintf(out, "waiting for: %s\n", what)
 	}

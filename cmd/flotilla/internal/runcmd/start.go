@@ -129,7 +129,7 @@ func (s *starter) addFlags(command *cobra.Command) {
 	flags.BoolVar(&s.options.Insecure, "insecure", false, "allow ports that are open to the network without TLS or gossip key")
 	flags.DurationVar(&s.lifecycle.StopDelay, "stop-delay", 0, "on SIGTERM, serve for this long before stopping, while /readyz already fails; load balancers need it to send new connections elsewhere")
 	flags.BoolVar(&s.lifecycle.Rejoin, "rejoin", false, "if an operator has removed this node from the cluster, delete its data and join as a new node")
-	flags.BoolVar(&s.options.UpgradeData, "upgrade-data", false, "upgrade data from before release 0.8.0 without waiting for nodes that are down; there is no way back")
+	flags.BoolVar(&s.options.UpgradeData, "upgrade-data", false, "upgrade data from before release 0.8.0 without waiting for nodes that are down; afterwards you can go back only to 0.8.0")
 	addMemoryFlag(flags, &s.options.Memory)
 	flags.StringVar(&s.cores, "cores", os.Getenv("FLOTILLA_CORES"),
 		"plan with at most `N` cores for this node, such as 4, 0.5 or 500m (env FLOTILLA_CORES; default: the container's limit)")
