@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// A waiter normally gets its memory when other work ends a reservation. That is not enough, because the gate measures the
-// heap, and nothing tells it when the heap shrinks. A queue could wait for ever for three reasons:
+// The gate, a node's admission control, queues requests until their memory fits below a ceiling on the heap. A waiter
+// normally gets its memory when other work releases some. That is not enough, because nothing tells the gate when the heap
+// shrinks. A queue could wait for ever for three reasons:
 //
 //   - The heap is full of garbage. Go collects in proportion to allocations, and work that waits allocates nothing.
 //   - A client holds memory, because it neither reads its replies nor sends the rest of its request.

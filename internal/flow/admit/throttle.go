@@ -13,8 +13,9 @@ const (
 	throttleDebtMax = time.Second
 )
 
-// Throttle paces writes while the compactions of the node's store are behind. Users take turns, and so do the
-// connections of a user. It must be used with one gate only, whose lock guards it.
+// Throttle paces writes while the compactions of the node's store are behind. Users take turns, and so do the connections of
+// a user. An Owner is one connection. A Throttle must be used with only one Gate (a node's admission control), whose lock
+// guards it.
 type Throttle struct {
 	// Rate returns the present limit in bytes a second, or zero if there is none. It must not block.
 	Rate func() int64

@@ -78,9 +78,10 @@ func (l *lane) bytesFor(length int) int {
 	return length
 }
 
-// Upload is the memory of a request above AllowanceMax while it arrives. It covers only the request's own bytes, and
-// grows step by step. So a slow client takes no more than it has sent, and its next step. When the request is
-// complete, the caller calls Finish, waits for a reservation, and then calls End.
+// Upload is the memory of a large request (above AllowanceMax) while it arrives on a connection, its owner. It covers only
+// the request's own bytes, and grows step by step. So a slow client takes no more than it has sent, and its next step. When
+// the request is complete, the caller calls Finish, waits for a reservation (the memory to run the request), and then calls
+// End.
 //
 // Partial requests could fill the memory so that none of them can finish. Therefore they share only a small common
 // part of it. An upload that finds no room there waits in a lane for its whole length. It never waits for another

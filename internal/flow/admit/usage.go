@@ -14,7 +14,8 @@ const (
 	clientsMax = 1 << 15
 )
 
-// counters count what a connection has done since it was opened.
+// counters count what a client connection (an Owner) has done since it was opened. Gate.Sample reports their growth during
+// an interval, for "flotilla top".
 type counters struct {
 	requests, refusals atomic.Int64
 	received, sent     atomic.Int64

@@ -13,7 +13,7 @@ import (
 // would admit more than a group can commit before the writes time out, and small writes
 // would queue behind them.
 //
-// The zero value is an empty window. It must be used with one gate only, whose lock guards it.
+// The zero value is an empty window. It must be used with only one Gate (a node's admission control), whose lock guards it.
 type WriteWindow struct {
 	queue queue
 	// flows has an entry for each connection with waiters.
@@ -30,9 +30,9 @@ const WindowBytes = 4 << 20
 // WindowPartMax is the most that a request should take of a window, so that smaller ones can pass a huge one.
 const WindowPartMax = WindowBytes * 3 / 4
 
-// Enter waits until a write fits into the window, or the window is empty. The caller may hold a reservation, but must
-// not wait for one before it calls the returned function. The error is ErrBusy. The wait ends with ctx, or if the
-// connection closes meanwhile.
+// Enter waits until a write of the connection o fits into the window, or the window is empty. The caller may hold a
+// reservation of memory, but must not wait for one before it calls the returned function. The error is ErrBusy. The wait
+// ends with ctx, or if the connection closes meanwhile.
 func (o *Owner) Enter(ctx context.Context, window *WriteWindow, bytes int) (leave func(), err error) {
 	if o == nil {
 		return func() {}, nil

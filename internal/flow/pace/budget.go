@@ -8,7 +8,8 @@ import (
 )
 
 // This file decides how long each step of background work, such as a copy or a backup, must wait. A node divides its rate
-// among all nodes that cause work on it, including itself. Nodes exchange their loads and limits in their pings.
+// among all nodes that cause work on it, including itself. Work is measured as a Cost, and Floor is the lowest rate that a
+// node allows. Nodes exchange their loads and limits in their pings.
 
 const (
 	// waitMax limits a single wait, however large a step is and however many jobs wait. So callers keep their timeouts.

@@ -37,7 +37,8 @@ type sample struct {
 }
 
 // controller sets the rate of a node's background work, such as copies and backups, so that clients do not suffer. It cuts
-// the rate if goroutines wake up late or syncs of the log are slow, and otherwise raises it. It is pure.
+// the rate if goroutines wake up late or syncs of the log are slow, and otherwise raises it. The rate never falls below the
+// constant Floor. The controller reads no clock and does no I/O.
 type controller struct {
 	// rate is the limit while there are clients. It is at least Floor.
 	rate Rate

@@ -32,8 +32,8 @@ const ParkedSnapshotsMax = 8
 // floorCredit is how much unused time a floor saves up. The floors matter on a busy machine, whose timers fire late.
 const floorCredit = 100 * time.Millisecond
 
-// copyFloors lets the steps of copies go on at a minimum rate, however low the budget is. It is pure. The zero value has
-// no minimum.
+// copyFloors lets the steps of copies go on at a minimum rate, however low the budget (the node's rate for all background
+// work) is. It reads no clock. The zero value has no minimum.
 type copyFloors struct {
 	bytesPerSecond int64
 	// freeAt is when each stage's work so far would end at the rate of its floor.

@@ -5,7 +5,9 @@ import (
 	"math/bits"
 )
 
-// The fields of a cursor; see the package's comment.
+// The fields of a SCAN cursor. It holds the shard at which the scan continues. The next key's name does not fit, so the
+// issuing node remembers it under a serial, which is 0 at the beginning of a shard. If the name is lost, the scan repeats
+// the shard, and losses counts that. The bits of mark tell a cursor from other numbers.
 const (
 	cursorBits = 46
 	nodeMask   = 1<<5 - 1

@@ -10,8 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
 )
 
-// Commands such as COPY and ZUNIONSTORE create a whole collection at once. They write its leaves directly in encoded
-// form. Inserting the elements one by one would take ten times as long, and keep all of them decoded in memory.
+// Commands such as COPY and ZUNIONSTORE create a whole collection at once. A large collection consists of B-trees whose
+// nodes are stored as separate records, called pages. These commands write the leaves directly in encoded form. Inserting
+// the elements one by one would take ten times as long, and keep all of them decoded in memory.
 
 // copyPages copies a hash, set, list, sorted set or virtual etcd to the key dst, page by page. It returns false if that
 // key cannot have pages.
@@ -32,7 +33,8 @@ func (l *largeValue) copyPages(dst *Key) bool {
 	return true
 }
 
-// copySubtree recursively copies the pages that n refers to. They keep their page numbers.
+// copySubtree recursively copies the pages that n refers to. They keep their page numbers. A missing page is not loaded yet,
+// so the command will run again. A collection is torn if it refers to a page that is gone.
 func (p *pages) copySubtree(n *node, dst *pages, level int) {
 	space := p.owner.space
 	if level > LevelsMax {

@@ -35,7 +35,7 @@ type cost struct {
 	exceededLimits bool
 }
 
-// Budget shares memory between spaces.
+// Budget shares memory between spaces. A Space caches the keys on which programs run, one program at a time.
 type Budget interface {
 	// Grant returns the total number of bytes that the space may use. If that is less than neededBytes, its program
 	// stops.

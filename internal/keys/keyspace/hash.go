@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// Hash is the value of a hash. It also implements Set, using empty values.
+// Hash is the value of a hash. It also implements Set, using empty values. A small hash is stored in its key's record. A
+// large one moves to B-trees whose nodes are separate records, called pages.
 type Hash struct {
 	key *Key
 	// isSet is true if this is a set, whose values are not stored.

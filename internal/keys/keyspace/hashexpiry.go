@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// A hash with expiring fields is always stored as a tree, however small it is. Its second tree has two elements for
-// each expiring field:
+// A hash with expiring fields is always stored as two B-trees, however small it is. Their nodes are separate records, called
+// pages. The first tree holds the fields. The second has two elements for each expiring field:
 //
 //	key                          value    purpose
 //	0, expiry (8 bytes), name    empty    orders the fields by expiry

@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// List is the value of a list. Adding and removing elements is fast at both ends.
+// List is the value of a list. Adding and removing elements is fast at both ends. A small list is stored in its key's
+// record. A large one moves to a B-tree whose nodes are separate records, called pages.
 type List struct {
 	key *Key
 	// large holds the elements if they are stored in pages. In that case the fields below are unused.

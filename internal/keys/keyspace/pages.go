@@ -93,7 +93,8 @@ func (p *pages) key(number uint32) *Key {
 	return k
 }
 
-// open loads and decodes a page.
+// open loads and decodes a page. A missing page has not been fetched from the store yet, so the command will run again. A
+// collection is torn if it refers to a page that is gone.
 func (p *pages) open(number uint32) *node {
 	k := p.key(number)
 	wasMissing := k.isMissing

@@ -14,8 +14,8 @@ const dividedBytesMax = limits.ElementBytesMax + 8
 // partBytes is the page size for large keys and values.
 var partBytes = 256 << 10
 
-// parts lists the pages that hold a tree key or value that is too large for a node. Such a key or value is called
-// divided. These pages contain raw bytes.
+// parts lists the pages that hold a tree key or value that is too large for a node. Such a key or value is called divided.
+// Pages are separate records in the store, and these contain raw bytes.
 type parts struct {
 	pages   *pages
 	numbers []uint32
@@ -38,7 +38,8 @@ func (p *pages) divide(value []byte) *parts {
 	return s
 }
 
-// join reads and concatenates the pages. If some are missing, the result is shorter than s.size.
+// join reads and concatenates the pages. If some are missing (not loaded yet), the result is shorter than s.size. If one is
+// gone or does not fit, join marks the collection as torn, that is, inconsistent.
 func (s *parts) join() []byte {
 	space := s.pages.owner.space
 	space.workBytes += s.size

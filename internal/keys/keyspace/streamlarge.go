@@ -2,7 +2,8 @@ package keyspace
 
 import "encoding/binary"
 
-// entryTree holds the entries of a stream that has pages, in a tree that is keyed by ID.
+// entryTree holds the entries of a large stream, in a B-tree that is keyed by ID. The tree's nodes are separate records,
+// called pages. A small stream instead keeps blocks of consecutive entries in its key's record.
 type entryTree struct{ *tree }
 
 const idBytes = 16

@@ -7,7 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
-// largeString is a string with pages; see package largestring. Its pages are separate keys, like those of collections.
+// largeString is a string that is split into pages, which are separate internal keys; see package largestring. A program (a
+// Redis command, transaction or script) that needs a missing page, one that is not loaded yet, runs again once it is.
 type largeString struct {
 	key  *Key
 	head largestring.Head

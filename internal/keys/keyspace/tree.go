@@ -9,7 +9,8 @@ import (
 // tree is a counted B-tree. Its elements are ordered by key, or by position in the case of a list. With a million
 // elements, a lookup, insert or removal visits three or four nodes.
 //
-// If a page is missing, the tree's results are invalid, like all other results of the program.
+// Each node below the root is a separate record, called a page. If a page is not loaded yet, the tree's results are invalid,
+// and the command runs again once it is.
 type tree struct {
 	pages *pages
 	root  *node

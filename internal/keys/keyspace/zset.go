@@ -10,7 +10,8 @@ import (
 	"sort"
 )
 
-// ZSet is the value of a sorted set. Members are ordered by score, and then by name.
+// ZSet is the value of a sorted set. Members are ordered by score, and then by name. A small set is stored in its key's
+// record. A large one moves to B-trees whose nodes are separate records, called pages.
 type ZSet struct {
 	key *Key
 	// large holds the members if they are stored in pages. In that case the fields below are unused.

@@ -69,7 +69,8 @@ func IsKey[K string | []byte](key K) bool {
 	return valid && wantPrefix == prefix && strings.Trim(string(key[prefixBytes:]), idAlphabet) == ""
 }
 
-// Place is one entry in a lock's queue. Its owner is a client that holds the lock or waits for it.
+// Place is one entry in a lock's queue. It is stored as a key. Its owner is a client that holds the lock or waits for it.
+// Tokens order the places, and the lowest holds the lock.
 type Place struct {
 	Token uint64
 	// Claimed is true if the owner has learned that it holds the lock.

@@ -8,7 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 )
 
-// Number stands for an owner in the marks of its keys. No two owners have the same number at the same time.
+// Number identifies an owner: a client's lease whose keys are deleted when it ends. An owned key has a special expiry time,
+// its mark, which lies thousands of years ahead and encodes the number and a hash of the key's name. No two owners have the
+// same number at the same time.
 type Number uint32
 
 const (

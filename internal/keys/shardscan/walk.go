@@ -45,8 +45,8 @@ type Place struct {
 	Losses int
 }
 
-// FinishKeys returns how many names of a shard the step after a lost cursor may return. That grows eightfold with each
-// loss, so a scan gets past a large shard even if all its cursors are lost.
+// FinishKeys returns how many names of a shard the step after a lost cursor (one whose position the node has forgotten) may
+// return. That grows eightfold with each loss, so a scan gets past a large shard even if all its cursors are lost.
 func FinishKeys(losses int) int { return FinishKeysMin << (3 * max(losses-1, 0)) }
 
 // Filter hides keys from a walk. Hidden keys do not count.

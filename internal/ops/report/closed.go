@@ -14,7 +14,8 @@ const LagMax = time.Minute
 // silentAfter is the time without a report after which flotilla follow or flotilla import counts as stopped.
 const silentAfter = 10 * time.Second
 
-// ClosedState says why a cluster or a group does not serve as usual.
+// ClosedState says why a cluster or a group is closed, that is, does not serve as usual: it is a standby of another cluster,
+// imports a Redis, is frozen, or is being restored from a backup.
 type ClosedState struct {
 	Reason flotillav1.Closure_Reason
 	Name   string

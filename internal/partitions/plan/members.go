@@ -5,7 +5,9 @@ import "slices"
 // lostMax limits Head.Lost. A caller misses a lease only if it skips that many changes of the table.
 const lostMax = 32
 
-// Self is what the worker that runs a step knows.
+// Self describes the worker process that runs Step, which updates the table of who owns which partitions of an application
+// (see client/partition). Each worker has an entry there, and holds a lease while it lives. An order in an entry tells the
+// worker to give a partition away.
 type Self struct {
 	Name, Address string
 	Report        Report

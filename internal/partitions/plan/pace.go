@@ -14,8 +14,8 @@ const (
 	timeoutMin    = 3
 )
 
-// Pace finds out how many partitions a worker can load at once without making calls wait much longer. The zero value has a
-// window of 1.
+// Pace finds a worker process's window: how many of an application's partitions (see client/partition) it can load at once
+// without making their callers wait much longer. A TTL is that of the worker's lease. The zero value has a window of 1.
 type Pace struct {
 	window int
 	until  Millis

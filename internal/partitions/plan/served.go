@@ -5,10 +5,11 @@ import (
 	"slices"
 )
 
-// This file moves partitions between live workers, for balance, drains and an operator's pins. Each move makes calls wait,
-// so a worker gets partitions in rounds: at most as many as it can load at once (its window), and more when it has opened
-// those. A newcomer, which has not tried a load yet, first gets a single one as a trial. The brake pauses moves if moved
-// partitions keep failing.
+// This file moves an application's partitions (see client/partition) between live worker processes: for balance, for drains,
+// and for pins, with which an operator ties a partition to a worker. Each move makes calls wait, so a worker gets partitions
+// in rounds: at most as many as it can load at once (its window), and more when it has opened those. A newcomer, which has
+// not tried a load yet, first gets a single one as a trial. The brake pauses moves if moved partitions become sick, that is,
+// seem to fail anywhere.
 
 // movedMax is how many moved partitions in a row may open nowhere, until moves are braked.
 const movedMax = 3

@@ -14,7 +14,9 @@ type Result struct {
 }
 
 // Step decides which worker processes own the partitions of an application (see client/partition). It returns the next table
-// for the worker self to write, with orders that tell owners to give partitions away. It does not change its arguments.
+// for the worker self to write, with orders that tell owners to give partitions away. A partition changes hands only after
+// its owner has reported it closed, or has died. While the report of a worker is missing, the table is unplanned: workers
+// join and leave, but no partition moves. Step does not change its arguments.
 func Step(s State, self Self, now Millis) Result {
 	p := &planner{clock: clock{now: now, ttl: self.TTL}, wishes: s.Wishes, history: s.History.clone(), number: s.Version + 1}
 	old := p.afterDepartures(s, self)

@@ -11,7 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/partitions/plan"
 )
 
-// StateKeys is the content of the keys with Set.StatePrefix.
+// StateKeys is the content of the keys with Set.StatePrefix. A set is an application's partitions with their worker
+// processes (see client/partition). These keys hold each worker's report about itself, and the history of failures. With the
+// table of owners, they are the input of plan.Step.
 type StateKeys struct {
 	// Reports has a zero report for a key that cannot be decoded.
 	Reports map[string]plan.Report

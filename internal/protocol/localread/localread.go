@@ -1,6 +1,6 @@
-// Package localread holds the rules for local reads, which the router and the Redis port's shortcut follow. A local read
-// is a linearizable read that a nearby replica answers. The replica asks the leader for its commit index, once for all
-// reads that wait, so keys and values do not travel to the leader and back.
+// Package localread holds the rules for local reads, which the client's router follows, and so does the shortcut by which
+// the Redis port bypasses that router. A local read is a linearizable read that a nearby replica answers. The replica asks
+// the leader for its commit index, once for all reads that wait, so keys and values do not travel to the leader and back.
 //
 // The package has no clock and no lock, so pure code can use it.
 package localread

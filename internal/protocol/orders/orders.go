@@ -30,8 +30,9 @@ func New() *Stamp { return &Stamp{ID: rand.Uint64() | 1} }
 
 type stampKey struct{}
 
-// Send calls the function attempt until the result is anything but an OvertakenError. After a failure, Send may be
-// called again with the same stamp, also with another node as the receiver.
+// Send calls the function attempt until the result is anything but an OvertakenError. That error carries the number of the
+// config group's latest order, which the next attempt sends as After. After a failure, Send may be called again with the
+// same stamp, also with another node as the receiver.
 func Send[A any](ctx context.Context, s *Stamp, attempt func(context.Context) (A, error)) (A, error) {
 	for {
 		answer, err := attempt(ForwardStamp(context.WithValue(ctx, stampKey{}, *s)))

@@ -10,7 +10,8 @@ import (
 // A frame packs the small commands of many callers into one request; package frame defines its encoding. This file
 // converts operations into such commands and back, and the answers to them into results.
 
-// FitsFrame reports whether operations on one shard may be a command of a frame.
+// FitsFrame reports whether operations on one shard may be a command of a frame. A Run is an operation that carries a Redis
+// command.
 func FitsFrame(ops ...*flotillav1.Op) bool {
 	if len(ops) == 0 || len(ops) > frame.OpsMax {
 		return false

@@ -10,8 +10,9 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// isAllowedUnrouted reports whether a request without a group may have a field. A node forwards such a request with its
-// own rights, so a new field is refused until somebody has checked that the rules of users cover it.
+// isAllowedUnrouted reports whether a request without a group may have a field. The client of such an unrouted request
+// leaves it to the node to find the groups. The node forwards it with its own rights, so a new field is refused until
+// somebody has checked that the rules of users cover it.
 func isAllowedUnrouted(field protoreflect.Name) bool {
 	switch field {
 	case "id", "timeout_ms", "grace_ms", "patience_ms", "shard", "session", "consistency", "staleness_ms", "follower",

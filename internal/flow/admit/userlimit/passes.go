@@ -14,8 +14,9 @@ const (
 	sparesPerSecond = 1
 )
 
-// TryTakeForLaterStep is TryTake for a step of a transaction that holds locks. Such a step passes the waiting requests,
-// and is charged only as many of its commands as leave a debt of a second. At most those may be given back.
+// TryTakeForLaterStep lets a step of a transaction that holds locks skip the queue for its user's rate limit, a token
+// bucket. A Seat is one connection of that user. The step may overdraw the bucket, but only by a second's worth of commands,
+// and the rest is free. At most the charged commands may be given back.
 //
 // The node cannot tell whether the transaction has really begun at another node. But if it has, its first step has
 // passed the rate there. So ok is false if there are more steps than all nodes together would have let through.
@@ -35,8 +36,8 @@ func (s *Seat) TryTakeForLaterStep(commands int) (charged int, ok bool) {
 	return t.bucket.takeUpTo(commands, rate), true
 }
 
-// TryTakeAhead is TryTake for a request that keeps or releases a lock, and cannot wait. It passes the waiting requests,
-// which then pay its debt. It also works in the lobby.
+// TryTakeAhead lets a request that keeps or releases a lock, and cannot wait, skip the queue. It is charged in full, so the
+// queued requests wait longer. It also works for a connection beyond its user's limit of connections.
 func (s *Seat) TryTakeAhead(commands int) bool {
 	t := &s.user.turns
 	rate := t.lock()

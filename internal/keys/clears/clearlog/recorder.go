@@ -77,8 +77,8 @@ type record struct {
 // NewRecorder returns a recorder. It reports nothing until Run is called.
 func NewRecorder(o Options) *Recorder { return &Recorder{options: o, wake: make(chan struct{}, 1)} }
 
-// Begin returns the time for a clear that the node's own clients are about to send. All their later writes get a later
-// moment.
+// Begin returns the restore time for a clear that this node is about to send to the groups for its Redis or etcd port. All
+// writes that the node sends afterwards get a later moment (hybrid logical timestamp).
 func (r *Recorder) Begin() (before int64) {
 	if r == nil {
 		return 0
@@ -88,8 +88,9 @@ func (r *Recorder) Begin() (before int64) {
 	return before
 }
 
-// TimeBefore returns the time for a clear at the leader of a group. The caller must raise the group's moment beyond it
-// first. seen is the group's moment, or a later one of the request. began is the time that the client proposes, or 0.
+// TimeBefore is like Begin, for a clear that has arrived at the leader of a group. The caller must raise the group's moment
+// beyond it first. seen is the group's moment, or a later one of the request. began is the time that the client proposes, or
+// 0.
 func (r *Recorder) TimeBefore(seen, began int64) int64 {
 	return timeBefore(r.options.Clock(), seen, began)
 }
