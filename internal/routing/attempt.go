@@ -40,7 +40,8 @@ type message struct {
 	session flotillav1.Session
 }
 
-// send starts an attempt along the current route.
+// send starts an attempt at the group that is believed to serve the call's shard. A pinned call is a step of a transaction
+// that must reach one particular group, so it fails with MOVED if the shard has left that group.
 func (r *Router) send(now time.Time, c *Call) {
 	c.attempt.group = r.routes.owner(c.shard)
 	if c.isPinned() && c.attempt.group != c.party.group {

@@ -7,7 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// sessions chooses the session for each write. Usually the writes to all groups share one session.
+// sessions chooses the session for each write: the client ID under which writes are numbered, so that groups detect retries.
+// Usually the writes to all groups share one session.
 //
 // A group refuses a session whose birth (its creation time) is far from the group's time. The client's clock may be
 // wrong by any amount, and after a clock fault groups may differ by hours. So a refusal includes the group's time, from

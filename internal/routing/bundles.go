@@ -16,6 +16,9 @@ import (
 // Under load, the small cross-shard transactions of many callers (the members) are sent as one transaction: a bundle. The
 // call that sends it is the carrier. Package bundle decides who joins and when a bundle is sent. This file builds its
 // request, divides its response, and restarts the members if it has had no effect. Groups see an ordinary transaction.
+//
+// A member's seat is its place in the scheduler. A member goes alone if it runs as its own transaction after all, and is in
+// doubt if it has ended with an unknown outcome. methodCommit marks transactions that lock their keys, including some reads.
 
 // bundleReplyBytesMax limits the response to a bundle of reads. Above it, the members read alone, and each is charged
 // for its own memory.
@@ -207,7 +210,7 @@ func (b *bundler) memberLeft(now time.Time, carrier *Call, isInDoubt bool) {
 	}
 	t := carrier.txn
 	if isInDoubt && t.bundle.doubted == nil {
-		// The home must keep its response for the member's caller, however the bundle ends.
+		// The deciding group must keep its response for the member's caller, however the bundle ends.
 		t.bundle.doubted = new(carrier.number)
 		t.home().number.borrowed = true
 		carrier.number.borrowed = true

@@ -9,8 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Call is a request and its progress. Set the exported fields before Submit and do
-// not change them afterwards. The router does not change Request: it sends copies,
+// Call is a request and its progress through the router, which sends it to the right Raft group and retries it. Small calls
+// may travel together: in a frame if they are for one group, or in a bundle if they are cross-shard transactions. Set the
+// exported fields before Submit and do not change them afterwards. The router does not change Request: it sends copies,
 // which share its ops.
 type Call struct {
 	Request *flotillav1.Request
@@ -128,7 +129,8 @@ func stepOf(c *Call, now time.Time, p *flotillav1.Response) Step {
 // stepsMax is how many steps a call keeps.
 const stepsMax = 100
 
-// state is the phase of a call.
+// state is the phase of a call. A call that travels alone goes from stateNew through stateLinking, if it has no connection
+// yet, to stateInFlight. From there it reaches stateDone, or stateWaiting and another attempt.
 type state uint8
 
 const (

@@ -34,8 +34,8 @@ func membersOf(s *keyspace.Set) [][]byte {
 	return members
 }
 
-// sortIfIntegers sorts the members of a reply by value, in place, if they are few and all integers. Redis keeps such a
-// set in that order. It promises none, but programs and their tests have come to expect it of sets of IDs.
+// sortIfIntegers sorts the members of a reply by value, in place, if they are few and all integers. Redis keeps such a set
+// in that order. It promises none, but applications and their tests have come to expect it of sets of IDs.
 func sortIfIntegers(members [][]byte) [][]byte {
 	isNoInteger := func(member []byte) bool {
 		_, isInteger := syntax.ParseInt(member)

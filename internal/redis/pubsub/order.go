@@ -87,8 +87,8 @@ func (t *transit) arrival(batch *flotillav1.PublishBatch, i int) arrival {
 	}
 }
 
-// channelOrder remembers the newest messages that were delivered on each channel. Channels with the same bit of
-// interest share a record, which bounds its size.
+// channelOrder remembers the newest messages that were delivered on each channel. Channels that hash to the same bit of the
+// subscription bitmap share a record, which bounds its size.
 type channelOrder struct {
 	byBit map[uint32]newestArrivals
 }

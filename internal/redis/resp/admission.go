@@ -15,6 +15,9 @@ import (
 //
 // A command above admit.AllowanceMax gets its grant only when it has arrived completely. Until then its memory is reserved
 // step by step, by an admit.Upload.
+//
+// A command's weight is the memory that it needs, and a connection's share is the most that it may hold. Functions return a
+// fault, which is the text of a Redis error reply, or "" on success.
 
 // memoryWaitMax is how long a large command or reply waits for memory before it is refused.
 const memoryWaitMax = time.Minute

@@ -56,7 +56,7 @@ func runBlocking(j *job) {
 }
 
 // hangUpIfCutShort closes the connection after the earlier replies if a wait without a timeout has ended with nothing, for
-// example because the server is closing. Redis never replies null to such a command, so programs do not expect it. With
+// example because the server is closing. Redis never replies null to such a command, so applications do not expect it. With
 // a timeout they do, and an early null lets a worker move to another node without an error.
 func (j *job) hangUpIfCutShort(w *waiter, timeout time.Duration, r reply.Reply) (hasHungUp bool) {
 	if timeout > 0 || !r.IsNull() || w.unblocked {
@@ -67,7 +67,8 @@ func (j *job) hangUpIfCutShort(w *waiter, timeout time.Duration, r reply.Reply) 
 	return true
 }
 
-// block runs a blocking command and returns its reply. A timeout of 0 means no limit.
+// block runs a blocking command and returns its reply. A timeout of 0 means no limit. If the command has not run when the
+// client joins the queue, the client is a newcomer, and the queue runs the command for it.
 func (j *job) block(w *waiter, timeout time.Duration) reply.Reply {
 	// Run the command at once, unless competing clients are already queued for its key.
 	if j.c.server.blocked.enter(w) {

@@ -16,7 +16,7 @@ type Forwarding struct {
 	Forwarded uint64
 }
 
-// portForwarding holds the counts of both ports.
+// portForwarding holds the counts of the Redis port and of the finder port, which serves Redis Cluster and Sentinel clients.
 type portForwarding struct{ redis, finder Forwarding }
 
 // add adds the counts of a connection.

@@ -28,8 +28,9 @@ const (
 
 var errKeyLength = fmt.Sprintf(unsupported+"a key has 1 to %d bytes", limits.KeyBytesMax)
 
-// job is the command that a connection's reader is working on, and the argument of every command handler. A handler either
-// sets the reply, or adds a part: operations that are sent to the cluster, and whose results become the reply.
+// job is the command that a connection's reading goroutine is working on, and the argument of every command handler. A
+// handler either sets the reply, or adds a part: operations that are sent to the cluster, and whose results become the
+// reply. The reply waits in a slot, which is its place in the connection's queue of replies.
 type job struct {
 	c    *conn
 	cmd  *command
@@ -230,8 +231,8 @@ func runAtLeader(j *job) {
 	j.sendToLeader(j.args, keyPositions, j.cmd.Reads(), j.cmd.wakeup(j.args))
 }
 
-// sendToLeader adds a command that runs at the leader of its keys. keyPositions locates the keys in args. For
-// wakeup, see pipeline.Part.Wakeup.
+// sendToLeader adds a Run: an operation that holds a whole Redis command, which the leader of its keys executes.
+// keyPositions locates the keys in args. wakeup is "" unless the command can wake other clients, as LPUSH can.
 func (j *job) sendToLeader(args [][]byte, keyPositions []int, isRead bool, wakeup string) {
 	if j.exec != nil {
 		// Only this command must fail. The leader would refuse the whole transaction.
@@ -296,7 +297,8 @@ func (j *job) describeScript(run *flotillav1.Run) (isTrial bool) {
 	if isTrial {
 		run.Reads, run.IsTrial = true, true
 	}
-	// A frame refuses reads more often than writes, and a refusal would keep the script's writes out of frames too.
+	// A Quick call may join a frame, a batch of small commands. A frame refuses reads more often than writes, and a refusal
+	// would keep the script's writes out of frames too.
 	isProbe := isTrial && trials.AreDoubtful()
 	run.Quick = run.Quick || (!isProbe && s.MayShare())
 	return isTrial
@@ -324,7 +326,8 @@ func (j *job) shardsOfRun(run *flotillav1.Op) ([]shardmap.ShardID, bool) {
 	return shards, ok
 }
 
-// receipt returns what the leader needs to store or find the receipt of the job's command, or nil without ONCE.
+// receipt returns what the leader needs to store or find the command's receipt: the saved reply by which it detects a
+// duplicate. It returns nil if the command lacks the prefix ONCE.
 func (j *job) receipt() *flotillav1.Once {
 	if j.once == nil {
 		return nil
@@ -392,7 +395,7 @@ func (e *execBuilder) kindIf(condition bool) string {
 	return strings.Join(e.commands, " ")
 }
 
-// push passes the command to the pipe.
+// push passes the command to the pipe, which sends its operations and keeps its reply in order.
 func (j *job) push() {
 	if e := j.pendingExec; e != nil {
 		j.pendingExec = nil

@@ -14,7 +14,7 @@ type mailbox struct {
 	login *login
 	// giveUp disconnects a client that reads its messages too slowly.
 	giveUp func()
-	// finder is nil at the Redis port.
+	// finder is nil unless the client is at the finder port, where the node acts as Redis Cluster or Sentinel.
 	finder *finder.Finder
 	// clientAddr is the client's IP address. It is valid only at the finder port.
 	clientAddr netip.Addr

@@ -169,9 +169,9 @@ func runExec(j *job) {
 	}
 }
 
-// needsLeader reports whether a transaction's commands on keys must run at the leader. That is the case if one of them
-// cannot be expressed as operations, or if a read-only transaction with WATCH spans shards, because such reads cannot
-// have conditions.
+// needsLeader reports whether a transaction's commands on keys must be sent whole, for the Raft leader to execute, instead
+// of as key-value operations. That is the case if one of them cannot be expressed as such operations, or if a read-only
+// transaction with WATCH spans shards, because such reads cannot have conditions.
 func (j *job) needsLeader(queued []queued, keys []watchedKey) bool {
 	if onlyPublishes(queued, keys) {
 		return false
@@ -204,8 +204,8 @@ func (j *job) needsLeader(queued []queued, keys []watchedKey) bool {
 	return isWatchedRead && len(pipeline.DistinctShards(shards)) > 1
 }
 
-// needsLeaderForKeys reports whether a command cannot be expressed as operations, because it names an impossible key or
-// may write a virtual etcd.
+// needsLeaderForKeys reports whether a command cannot be expressed as operations, because it uses a name that no key can
+// have, or may write keys that belong to the etcd-compatible API.
 func (j *job) needsLeaderForKeys(cmd *command, args [][]byte, db int) bool {
 	// As operations, the writes of its other keys would take effect.
 	mayWriteEtcd := db == 0 && slices.ContainsFunc(args, keyname.MayBeEtcd) && cmd.Has("write")

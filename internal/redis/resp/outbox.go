@@ -28,7 +28,8 @@ type outgoing struct {
 	position       pipeline.Message
 }
 
-// publish sends a message, or puts it into the outbox. Its slot stays incomplete until it is delivered.
+// publish sends a message, or puts it into the outbox. The command's slot (its pending reply) stays incomplete until the
+// hub, which routes messages to the subscribers of all nodes, has delivered it.
 func (p *pipe) publish(m outgoing) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

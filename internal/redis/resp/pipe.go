@@ -19,8 +19,8 @@ const errUnread = notApplied + "too many replies wait to be read; read while you
 
 // pipe holds the commands in progress on one connection. It connects the goroutine that reads commands (the reader), the one
 // that writes replies (the writer), and the lane, which runs requests in the cluster. The reader pushes commands. Each gets
-// a slot for its reply in p.replies, and p.order batches its operations into requests. Responses complete the slots, and the
-// writer sends them to the client.
+// a slot for its reply in p.replies, and p.order batches its operations (called a part) into requests. Responses complete
+// the slots, and the writer sends them to the client.
 type pipe struct {
 	lane    Lane
 	cluster *cluster
@@ -53,7 +53,7 @@ type pipe struct {
 
 	// stallTime is how long a write may block before the output counts as stalled.
 	stallTime time.Duration
-	// background counts the goroutines that wait at the gate or send messages.
+	// background counts the goroutines that wait for memory or publish messages.
 	background sync.WaitGroup
 }
 
@@ -137,7 +137,7 @@ func (p *pipe) close() {
 	}
 }
 
-// newSlot waits until a command is admitted, and returns its slot. Otherwise it returns the error line of admit.
+// newSlot waits until there is memory for a command, and returns its slot. Otherwise it returns the error line of admit.
 func (p *pipe) newSlot(d demand) (_ *slot, fault string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -21,7 +21,8 @@ import (
 // with unread input would reset the connection, and the client could lose the last reply.
 const lingerTime = 500 * time.Millisecond
 
-// serve is the goroutine of the reader. It starts the writer and ends after it.
+// serve is a connection's reader: the goroutine that parses commands and starts them. It starts the writer, which sends the
+// replies, and ends after it. The two share c.pipe, in which each command has a slot for its pending reply.
 func (c *conn) serve() {
 	defer c.pipe.close()
 	defer c.input.hangup.stop()
@@ -188,7 +189,8 @@ func (c *conn) protocolFault(err error) {
 	}
 }
 
-// run runs one command. It returns false if the connection should end.
+// run waits until there is memory for a command, and starts it. It returns false if the connection should end. A fault or
+// refusal is the text of an error reply.
 func (c *conn) run(args [][]byte) bool {
 	if syntax.IsWord(args[0], "post") || syntax.IsWord(args[0], "host:") {
 		c.closeHTTP()

@@ -132,7 +132,7 @@ func (c *conn) readInput() (received time.Time, err error) {
 	return received, err
 }
 
-// markRedirect records that a slot holds a MOVED error.
+// markRedirect records that the pending reply s is a MOVED error. The type slot is unrelated to hash slots.
 func (p *pipe) markRedirect(s *slot) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

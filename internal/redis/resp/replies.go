@@ -26,8 +26,9 @@ const (
 	packValueMax = 4 << 10
 )
 
-// replies has a slot for each command of a connection, from its arrival until the writer has written the reply. So the
-// replies are in the order of the commands. The pipe's lock guards it.
+// replies is a connection's queue of pending replies, in the order of the commands. Each command has a slot in it from its
+// arrival until the writer goroutine has sent the reply. A slot is complete when the cluster has answered all its
+// operations. The pipe's lock guards it.
 //
 // Many clients write a whole pipeline before they read the first reply. Redis keeps all their replies. This server
 // keeps them too, within the connection's share of memory. Replies that wait for the writer are packed: many are
@@ -57,8 +58,8 @@ type replies struct {
 // answersKept is the size limit of replies.answers, in bytes.
 const answersKept = 8 << 10
 
-// copyAnswers copies this connection's part of a frame response. Otherwise a slow client would keep the whole response
-// in memory, with the parts of all other clients.
+// copyAnswers copies this connection's part of the response to a frame, a batch of many clients' commands. Otherwise a slow
+// client would keep the whole response in memory, with the parts of all other clients.
 func (r *replies) copyAnswers(answers []byte) []byte {
 	if len(r.answers)+len(answers) > answersKept {
 		return bytes.Clone(answers)
@@ -153,8 +154,8 @@ func (r *replies) setWriting(writing bool) {
 	r.reportPending()
 }
 
-// reportPending tells the gate how much memory is waiting for the client to read. Amounts within the allowance count as
-// 0.
+// reportPending tells admission control how much memory is waiting for the client to read. Amounts within the allowance,
+// which a connection may use freely, count as 0.
 func (r *replies) reportPending() {
 	bytes := r.held
 	if r.inbox != nil {

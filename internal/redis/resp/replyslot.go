@@ -17,7 +17,7 @@ type slot struct {
 	fault string
 	// applied is true if a write of the command has succeeded.
 	applied bool
-	// missingOps is the number of operations without a response, plus one until the reader has pushed all parts.
+	// missingOps is the number of operations without a response, plus one until all of them have been queued.
 	missingOps int
 	// weight is the memory charged to the connection for this slot.
 	weight int
@@ -30,14 +30,14 @@ type slot struct {
 	resp3        bool
 	// silent is true if CLIENT REPLY OFF or SKIP suppresses the reply.
 	silent bool
-	// pushed is true once the slot is in the ring.
+	// pushed is true once the slot is in the connection's queue of replies.
 	pushed bool
 	// pending is true if the slot waits for something other than a request; see outbox.go.
 	pending bool
 
 	// expectedBytes is the estimated size of the values, until the reply is complete.
 	expectedBytes int
-	// grant is nil if the command needs none, or has been answered.
+	// grant is the memory reserved for the command. It is nil if the command needs none, or has been answered.
 	grant *grant
 
 	// script is the script that the command runs, if any.

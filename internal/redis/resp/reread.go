@@ -8,13 +8,13 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/resp/internal/pipeline"
 )
 
-// The size of a reply is not known before the read has run. If there is no memory for the response, the leader or this
-// node drops it, and the read is retried once the admission gate has reserved the memory. The read keeps its position
-// in the order, so no later write overtakes it. Writes are handled in the same way, except that only the leader can
+// The size of a reply is not known before the read has run. If there is no memory for the response, the leader or this node
+// drops it, and the read is retried once the gate (the node's admission control) has reserved the memory. The read keeps its
+// position in the order, so no later write overtakes it. Writes are handled in the same way, except that only the leader can
 // drop the response, before the write takes effect.
 //
-// The per-connection memory limit never delays the client's next reply, so a client that keeps reading gets all its
-// values. If it stops reading, the dropped reads fail, so that the rest of its pipeline can run.
+// A connection's share, the most memory that it may hold, never delays the client's next reply, so a client that keeps
+// reading gets all its values. If it stops reading, the dropped reads fail, so that the rest of its pipeline can run.
 
 // rereads are the dropped requests of a connection. The names in this file say "read", but cover dropped writes too.
 // The pipe's lock guards the fields.
@@ -42,7 +42,9 @@ func (r *request) replyLimit() int {
 
 const shortReplyBytes = 128
 
-// setReplyLimit sets the response size limit of a request before it is submitted. Frames have their own limit.
+// setReplyLimit sets the response size limit of a request before it is submitted. Frames (batches of small encoded commands)
+// have their own. A first attempt reserves no memory, and gets an offer: a limit taken from a budget that all connections
+// share.
 func (p *pipe) setReplyLimit(r *request) {
 	if r.IsFrame() {
 		return
@@ -112,7 +114,7 @@ func (p *pipe) mayRereadAtOnce(size int) bool {
 	return size <= share/2 && p.hasShareFor(size)
 }
 
-// resume passes dropped reads to the writer for as long as memory is available.
+// resume retries dropped reads for as long as memory is available. The connection's writer goroutine submits them.
 func (p *pipe) resume() {
 	q := &p.rereads
 	for q.dropped.Len() > 0 && !q.waitsAtGate && !p.abandoned() {
@@ -130,7 +132,7 @@ func (p *pipe) resume() {
 			p.failRead(q.pop(), errUnread)
 			continue
 		}
-		// Release the grants, because their commands may be queued behind this read.
+		// Release the memory reserved for commands, because they may be queued behind this read.
 		p.replies.grants.endAll()
 		if allowed && q.inFlightBytes == 0 {
 			p.askForReplyMemory(q.pop())

@@ -44,7 +44,7 @@ const (
 	shapeExpireAt
 	// shapePExpireAt is the expiry time in Unix milliseconds.
 	shapePExpireAt
-	// shapeRun is the encoded reply of a Run.
+	// shapeRun is the reply as the leader has encoded it. It is for a Run: a whole Redis command that the leader executes.
 	shapeRun
 )
 
@@ -103,7 +103,13 @@ func missingValueFault(found keyspace.Kind) string {
 	return errWrongType
 }
 
-// fillReplies sets the replies of the parts that have ended after the response to a request.
+// fillReplies turns the response to a request into Redis replies. A request batches parts, each of which holds the
+// operations of one command. Each part that has ended fills in its command's slot: the pending reply, not a hash slot. If
+// the shard of an HSCAN, SSCAN or ZSCAN is down, the reply is an empty page with outageCursor, at which the client tries
+// again.
+//
+// fillReplies also tells each script how its call went, which decides how later calls are sent. A trial is a call that was
+// sent as a read, to save a log entry. It ends early if the script tries to write.
 func (r *request) fillReplies(replies *replies, c *cluster, out *pipeline.Output, resp *flotillav1.Response, err error) {
 	code, fault := answerCode(resp, err), faultText(resp, err)
 	var found keysFound
@@ -169,7 +175,7 @@ func (r *request) recordPath(s *slot, part *pipeline.EndedPart, resp *flotillav1
 	s.call.path = path{true /* wasSent */, uint32(part.Shard), uint32(r.delay.Microseconds()), spentUs, logUs}
 }
 
-// item says where the results of a part go. It is a pipeline.Target with the slot's real type.
+// item says which pending reply gets the results of a part. It is a pipeline.Target with the slot's real type.
 type item struct {
 	slot *slot
 	// dst points to slot.reply or to one of its elements.

@@ -116,14 +116,14 @@ func (c *conn) loginRequired() string {
 
 func (c *conn) authenticated() bool { return c.mailbox.login.user.Load() != nil }
 
-// reviewIfChanged reviews the connection if the users have changed since the reader's last review. The reader calls it
-// before each command. It also calls it after the client blocks or subscribes, because a concurrent reviewAll may have
-// missed the new wait or subscription.
+// reviewIfChanged reviews the connection if the users have changed since its last review. The reader, the goroutine that
+// runs the connection's commands, calls it before each command. It also calls it after the client blocks or subscribes,
+// because a concurrent reviewAll may have missed the new wait or subscription.
 func (c *conn) reviewIfChanged() {
 	if t := c.server.users.Table(); t != c.reviewedTable {
 		c.reviewedTable = t
 		c.review(true /* thorough */)
-		// A review may have changed the user, but only the reader may change the seat.
+		// A review may have changed the user, but only the reader may move the connection to that user's limits.
 		if u := c.mailbox.login.user.Load(); u != nil {
 			c.takeSeat(u.Name)
 			c.owner.SetUser(u.Name)

@@ -13,9 +13,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Some commands need one response to build their next request, or query all shards. They are rare, so the reader runs
-// them synchronously, step by step, after all earlier commands have completed. Their requests still use the
-// connection's lane, because the outcome of an earlier command may be unknown.
+// Some commands need one response to build their next request, or query all shards. They are rare, so the connection's
+// reading goroutine runs them synchronously, step by step, after all earlier commands have completed. Their requests still
+// use the connection's lane, which keeps requests in order, because the outcome of an earlier command may be unknown.
 
 // stepTimeMin is the timeout of a step if earlier steps have used up the command's time.
 const stepTimeMin = 20 * time.Millisecond
@@ -27,7 +27,8 @@ func (j *job) waitForAnswers() bool {
 
 const errGivenUp = notApplied + "the connection is being closed"
 
-// runRequests runs requests concurrently. If any fails, it sets the first error as the reply and returns false.
+// runRequests runs requests concurrently. If any fails, it sets the first error as the reply and returns false. A response
+// for which there is no memory is dropped, and its request is repeated once the memory has been reserved.
 func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Response, bool) {
 	if j.c.input.startAhead() {
 		// Reading ahead detects a client that disconnects.
@@ -104,7 +105,7 @@ func (j *job) reread(s *step) (fault string) {
 	}
 }
 
-// awaitReplyMemory waits until the gate reserves memory for a reply of the given size.
+// awaitReplyMemory waits until admission control reserves memory for a reply of the given size.
 func (j *job) awaitReplyMemory(size int) (_ *admit.Reservation, fault string) {
 	j.c.pipe.endGrants()
 	ctx, cancel := context.WithTimeout(context.Background(), memoryWaitMax)

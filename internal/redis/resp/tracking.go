@@ -13,8 +13,9 @@ import (
 // the inbox.
 const forgottenBytesMax = inboxBytesSoft / 2
 
-// track records the keys of the job's command before the command is sent, if the client caches them; see package
-// tracking.
+// track records the keys of the job's command before the command is sent, if the client caches them (CLIENT TRACKING). It
+// makes the reply a barrier, which later invalidation messages must not overtake. Invalidations come from the feed, the
+// node's watch on all changed keys.
 func (j *job) track() {
 	t := j.c.session.tracker
 	if t == nil {

@@ -7,8 +7,9 @@ import (
 )
 
 // This file makes a command wait while its user is above its rate limit. The user's connections take turns, and a turn gives
-// a connection credit for some commands. The wait has no time limit. But a command must not run after its client has timed
-// out, because many libraries then send it again. So the reader watches for a disconnect during a long wait.
+// a connection credit for some commands. A connection's seat is its handle on the user's rate limiter. The wait has no time
+// limit. But a command must not run after its client has timed out, because many libraries then send it again. So the reader
+// watches for a disconnect during a long wait.
 
 const (
 	// watchAfter is the wait after which the reader begins to watch.

@@ -9,8 +9,8 @@ import (
 )
 
 // This file enforces each user's limits on connections and on commands per second. Redis has no error for a rate limit, so
-// libraries and programs expect none: they send SUBSCRIBE only once, and workers exit. So a command above the rate is not
-// refused. It waits for as long as its client does; see turn.go.
+// libraries and applications expect none: they send SUBSCRIBE only once, and workers exit. So a command above the rate is
+// not refused. It waits for as long as its client does; see turn.go.
 
 // errMaxClients is the error of Redis for a connection that it does not accept. Libraries match its exact text.
 const errMaxClients = "ERR max number of clients reached"

@@ -19,6 +19,10 @@ import (
 // This file serves the clients that commands such as BLPOP have blocked. They wait in one queue per key. When the key may
 // have changed, its queue sends the commands of the first clients to the cluster in one request (a queueCall), or first
 // checks with a cheap read (a peek) whether there is anything to take. Changes that no watch reports are found by polling.
+//
+// A client is a newcomer until its command has run once, and is due if the key may have an element for it. Clients compete
+// if only one of them can get a given element. Readers, such as XREAD, take nothing from the key; consumers, such as BLPOP,
+// do.
 
 // Limits of the requests that a wait queue sends for blocked clients.
 const (
@@ -42,7 +46,7 @@ type waitingCall struct {
 	database int
 	// keyPositions lists the positions in args of the keys that the command waits for.
 	keyPositions []int
-	// storedKeys holds the stored names of those keys, except for impossible ones.
+	// storedKeys holds the stored names of those keys, except for names that no key can have.
 	storedKeys [][]byte
 	// valueType is the value type that the command needs, as reported by TYPE.
 	valueType string
@@ -117,9 +121,8 @@ func (p *queueEntry) op() *flotillav1.Op {
 	return op
 }
 
-// chooseClients returns the clients whose commands run next: all readers if wantsReaders is true, and otherwise the
-// first consumers. A reader, such as XREAD, takes nothing from the key. A consumer, such as BLPOP, does. A client is
-// skipped if an earlier competitor has a command in flight for another key.
+// chooseClients returns the clients whose commands run next: all readers if wantsReaders is true, and otherwise the first
+// consumers. A client is skipped if an earlier competitor has a command in flight for another key.
 func (q *waitQueue) chooseClients(wantsReaders bool) (chosen []*queueEntry) {
 	// Both maps are keyed by waitingCall.competitionKey.
 	hasDueClient, chosenCount := make(map[string]bool), make(map[string]int)

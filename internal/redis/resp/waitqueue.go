@@ -33,8 +33,9 @@ const (
 	queueLinger = 5 * time.Second
 )
 
-// waitQueues has the clients of this node that wait for keys. While nothing changes, they cost only polls. When a key
-// changes, its queue runs the commands of the first clients in one request, in the order in which the clients came.
+// waitQueues has the clients of this node that commands such as BLPOP have blocked, in one queue per key. While nothing
+// changes, they cost only polls. When a key changes, its queue runs the commands of the first clients in one request, in the
+// order in which the clients came.
 type waitQueues struct {
 	// changes watches keys. If it is nil, all keys are polled.
 	changes Changes
@@ -126,7 +127,8 @@ type queueEntry struct {
 	skipUntil time.Time
 }
 
-// waiterState is the lifecycle state of a waiter.
+// waiterState is the state of a waiter. It alternates between waiterWaits and waiterCalled, and ends as waiterGone. If the
+// wait ends while the command is in flight or has yet to run, it may pass through waiterLeaving first.
 type waiterState uint8
 
 const (
@@ -171,10 +173,10 @@ func (qs *waitQueues) update(change func()) {
 	}
 }
 
-// enter gives a client its arrival number, which decides its position once join adds it to the queues. It returns
-// false if competing clients are ahead of it, so that it must leave its command to the queue instead of running it
-// directly. That applies only to commands with one key and without ONCE. A command with ONCE always runs directly,
-// because its reply may already be stored.
+// enter gives a client its arrival number, which decides its position once join adds it to the queues. It returns false if
+// competing clients are ahead of it, so that it must leave its command to the queue instead of running it directly. That
+// applies only to commands with one key and without ONCE. A command with ONCE, the prefix that makes retries safe, always
+// runs directly, because its reply may already be stored.
 func (qs *waitQueues) enter(w *waiter) (mayRunDirectly bool) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()

@@ -8,10 +8,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// A question is a command about the server or its subscribers, such as INFO or PUBSUB NUMSUB. Only the node's Redis port
-// can answer it, and may have to ask other nodes. A script must not wait for that while it holds keys. So its run only
-// collects the questions, and is discarded. The caller has them answered, and runs the script again. Only the changes of
-// the last run are replicated, so the answers need not be deterministic.
+// A question is a command about the server or its subscribers, such as INFO or PUBSUB NUMSUB. Only the node's Redis port can
+// answer it, and may have to ask other nodes. A script must not wait for that while it holds keys. So its run only collects
+// the questions, and is discarded. The caller has them answered, and runs the script again. Only the changes of the last run
+// are replicated, so the answers need not be deterministic.
+//
+// A program is what runs as one unit: a single script call, or a transaction, which may call several scripts.
 
 const (
 	// roundsMax limits how often the port is asked for one program, which may have other questions in each run.

@@ -57,7 +57,7 @@ func (t *Trials) Succeeded() {
 	}
 }
 
-// alwaysWrites reports whether a script writes before its first branch. Programs that put their values into the source
+// alwaysWrites reports whether a script writes before its first branch. Applications that put their values into the source
 // send a new script with each call, so Trials could learn nothing about them.
 func alwaysWrites(chunk []ast.Stmt) bool {
 	for _, statement := range chunk {

@@ -12,8 +12,8 @@ const (
 	// settleTime is how long a shard must have had its owner before this node redirects to it. By then the owner has the
 	// same map, and does not redirect back.
 	settleTime = time.Second
-	// hintAfter is how long a connection must have sent misplaced commands before it gets a hint. It exceeds lendAllTime,
-	// for which a leader that sees a failure, such as a cut link, sends clients to this node on purpose.
+	// hintAfter is how long a connection must have sent misplaced commands before it gets a hint. It exceeds lendAllTime:
+	// for that long after a failure, such as a cut link, a leader sends clients here on purpose.
 	hintAfter = lendAllTime + 500*time.Millisecond
 	// forgetAfter is the pause in misplaced commands after which hintAfter begins again.
 	forgetAfter = 5 * time.Second
@@ -29,7 +29,7 @@ type hints struct {
 	firstMisplaced, lastMisplaced time.Time
 	// lookedAheadAt is the time of the last attempt to plan a hint.
 	lookedAheadAt time.Time
-	// plannedEnd is the end of the command that gets the next hint.
+	// plannedEnd identifies the command that gets the next hint, by the offset in the input at which it ends.
 	plannedEnd int64
 }
 
@@ -64,7 +64,7 @@ func (h *hints) isDue(cmd Command, c Conn, now time.Time) bool {
 	return cmd.End == h.plannedEnd
 }
 
-// plan chooses the last command of a batch, if that can get a hint.
+// plan waits for the rest of the client's pipeline, and chooses its last command for the slot, if that can get a hint.
 func (h *hints) plan(first Command, c Conn) {
 	if !c.AwaitPipeline() {
 		return

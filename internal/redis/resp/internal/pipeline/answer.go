@@ -75,9 +75,9 @@ type EndedPart struct {
 	Outcome Outcome
 	// IsRead is true if the part, or its whole transaction, only reads. Its request may be a write nevertheless.
 	IsRead bool
-	// WasTrial is true if the part has run as a trial.
+	// WasTrial is true if the part has run as a trial: a script that was sent as a read, although it might have written.
 	WasTrial bool
-	// RanAsRun is true if the part was sent as the Run from Options.AsRun. Results then has only the result of that Run.
+	// RanAsRun is true if the part was turned back into a Redis command (see Options.AsRun), and so has only one result.
 	RanAsRun bool
 
 	number uint64
@@ -99,8 +99,9 @@ const (
 	refused
 )
 
-// HandleAnswer handles the end of an attempt. Each part of the request ends, or is sent again. The request must be in
-// flight. The caller may read its fields until the next call of a method of p, which may reuse the request.
+// HandleAnswer handles the end of an attempt. Each part of the request ends, or is sent again. A group may also answer with
+// a batch offer, which asks for the request again in a form that it can batch; see offers.go. The request must be in flight.
+// The caller may read its fields until the next call of a method of p, which may reuse the request.
 func (p *Pipeline) HandleAnswer(now time.Time, r *Request, a *Answer, out *Output) {
 	if r.Timeout > 0 && !a.Inconclusive {
 		p.timeouts.recordOutcome(now, r.Shards, r.isCrossShard(), a.Code)
@@ -122,7 +123,7 @@ func (p *Pipeline) HandleAnswer(now time.Time, r *Request, a *Answer, out *Outpu
 	p.recycle(r)
 }
 
-// answer handles the end of an attempt for a request that is not combined.
+// answer handles the end of an attempt, unless the request is combined, that is, carries other requests as its members.
 func (p *Pipeline) answer(r *Request, a *Answer, out *Output) {
 	switch {
 	case a.DroppedBytes > 0:

@@ -16,7 +16,8 @@ import (
 // The members stay in their queues, unchanged. If the combined request is refused, they are sent as they are, and each
 // gets the response that it would have got anyway.
 
-// combining is the state of a request that is combined, or may be a member.
+// combining is the state of a request that is combined, or may be a member. A request is framed if it holds its commands as
+// encoded bytes instead of a list of operations. A batch offer is a group's answer that it wants a write again as Runs.
 type combining struct {
 	// members is set in a combined request. That request is in no queue.
 	members []*Request
@@ -122,7 +123,7 @@ func (p *Pipeline) combine(first *Request) *Request {
 const estimatedReadsMax = 256
 
 // mayExceedEstimate reports whether the answer to plain operations could exceed the leader's estimate by more than some
-// bytes. That estimate misses the values that the request itself writes. The answer of a program is checked exactly.
+// bytes. That estimate misses the values that the request itself writes. The answer to Runs is checked exactly.
 func mayExceedEstimate(members []*Request, bytes int) bool {
 	reads, writtenBytes := 0, 0
 	for _, m := range members {

@@ -22,7 +22,8 @@ type Options struct {
 	// ReserveLogged reserves memory for the response to a write that carries reads, which cannot be dropped and fetched
 	// again. If it returns false, the reads travel separately.
 	ReserveLogged func(bytes int) bool
-	// AsRun returns a Run that does the same as the operations and conditions of a part. It must not keep the slice.
+	// AsRun returns a Run (a Redis command for the leader to execute) that does the same as the operations and conditions of
+	// a part. It must not keep the slice.
 	AsRun func(Shape, []*flotillav1.Op) *flotillav1.Op
 }
 
@@ -34,6 +35,9 @@ type Options struct {
 //
 // Small parts that need not wait share a request, called a frame, with other parts for the same Raft group, regardless of
 // their shards. So one read from the socket produces one frame per group.
+//
+// A wake-up is a command that can wake other clients, such as LPUSH. It is held outside the queues until earlier writes have
+// ended; see wakeups.go. A crossing is a request with a command whose keys are in several shards.
 type Pipeline struct {
 	// Dropped holds the requests that wait for memory.
 	Dropped DroppedQueue

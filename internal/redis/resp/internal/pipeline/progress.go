@@ -7,15 +7,15 @@ type class uint8
 
 const (
 	classRead class = iota
-	// classWrite is a write that is not a wake-up.
+	// classWrite is a write that is not a wake-up. A wake-up can unblock or notify other clients, as LPUSH can.
 	classWrite
 	classWakeup
 	classMessage
 	classCount
 )
 
-// progress numbers the commands of a pipeline from 1, and knows which of them have ended. Each part, transaction and
-// message counts as a command. All methods take constant time on average.
+// progress numbers the commands of a pipeline from 1, and knows which of them have ended. A whole transaction counts as one
+// command, and so does a published message. All methods take constant time on average.
 type progress struct {
 	// commands[i] has the number dropped+i+1.
 	commands []openCommand

@@ -11,11 +11,13 @@ import (
 // sendAgain retries items (the commands in request r) that have had no effect: the group has refused them, their request was
 // invalid, their response was dropped for lack of memory, or a script that was tried as a read must write. They keep their
 // position, so no later command overtakes them. Either r itself waits for memory, or r ends and new requests replace it.
+//
+// A frame is a request whose commands the group runs or refuses one by one. A sealed request must not be split.
 func (p *Pipeline) sendAgain(r *Request, items []item, a *Answer, out *Output) {
 	r.unframe()
 	switch {
 	case r.Applied() || items[0].mustWrite:
-		// These items were refused in a frame, or begin with a trial that has ended early. Any others have run.
+		// These items were refused in a frame, or begin with a script that must write. Any others have run.
 		r.state = max(r.state, requestEnded)
 		p.replace(r, p.splitByShard(r, items))
 	case a.DroppedBytes > 0 && (a.KeepTogether || r.IsSingleCommand() || r.sealed):

@@ -13,21 +13,21 @@ import (
 // Roaming commands of the same kind do not wait for each other. Otherwise a pipeline that calls one script for many keys
 // would take a round trip for each call.
 
-// roaming holds what MustWait needs to know of earlier commands. Its numbers are those of Pipeline.progress.
+// roaming holds what MustWait needs to know of earlier commands. It refers to commands by their sequence numbers.
 type roaming struct {
 	// shard and otherShards are the shards of the latest command. All commands after lastElsewhere have the same.
 	shard         shardmap.ShardID
 	otherShards   []shardmap.ShardID
 	lastElsewhere uint64
-	// kind is Part.Roams of the latest command. All commands after lastOtherKind have the same.
+	// kind is Part.Roams of the latest command, such as a script's SHA1. All commands after lastOtherKind have the same.
 	kind          string
 	lastOtherKind uint64
 	// last is the latest command that roams.
 	last uint64
 }
 
-// MustWait reports whether the caller must let earlier commands end before it adds a part. For a transaction, the part
-// needs only its shards and Roams.
+// MustWait reports whether the caller must let earlier commands end before it adds a part (a command's operations). For a
+// transaction, the part needs only its shards and Roams.
 func (p *Pipeline) MustWait(part *Part) bool {
 	r, ended := &p.roaming, p.progress.allEnded
 	if part.Roams == "" && r.last <= ended {

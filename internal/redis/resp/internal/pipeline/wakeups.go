@@ -23,7 +23,7 @@ import (
 // take as long as a commit.
 const bulkWakeupOps = 64
 
-// wakeups delays commands until earlier writes have ended. Its numbers are those of Pipeline.progress.
+// wakeups delays commands until earlier writes have ended. It refers to commands by their sequence numbers.
 type wakeups struct {
 	// shard and otherShards are the shards of the latest write. All writes after the command lastElsewhere have the same.
 	shard         shardmap.ShardID
