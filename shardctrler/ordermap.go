@@ -9,9 +9,10 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// A node builds the status from its own map, which follows the config group in the background. An operator who gives an
-// order and then asks for the status expects to see the order. So the leader names a revision of the map that has the
-// order, and the node that the operator has called responds only when its map has that revision, or after a short time.
+// A node builds the status from its own copy of the shard map, which follows the config group in the background. An
+// operator who gives a command (order) and then asks for the status expects to see its effect. So the leader names a
+// revision of the map that includes the order. The node that the operator has called responds only when its map has that
+// revision, or after a short time.
 
 // revisionTrailer is the gRPC trailer with that revision, as a decimal number.
 const revisionTrailer = "flotilla-map-revision"

@@ -23,8 +23,9 @@ type damageRecord struct {
 	grewAt   time.Time
 }
 
-// markUnrepaired sets how long damaged members have waited for a repair. A new leader does not know yet which
-// members are damaged. So after an election, they stay marked as damaged until they have caught up with the new leader.
+// markUnrepaired tells the planner how long each damaged replica has waited for its repair, which is a snapshot from its
+// leader. It sets Unrepaired only if no snapshot has advanced for learnerTimeout. A group's new leader does not know yet
+// which members are damaged. So after an election, they stay marked as damaged until they have caught up with it.
 func (r *Reconciler) markUnrepaired(in TurnInput, groups []topology.ObservedGroup) {
 	copies := reportedCopies(in.Reports)
 	for _, g := range groups {

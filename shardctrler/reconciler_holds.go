@@ -14,7 +14,9 @@ import (
 // hold by their time stamps.
 const timeCorrectionEvery = 10 * time.Second
 
-// holdTimer ends the pause, the cancellations and the maintenances on time.
+// holdTimer ends holds on time. A hold is a time-limited restriction by an operator: a pause or a cancellation of data
+// transfers (copies), or a node's maintenance. The replicated state has no clock, and takes its time from log entries. So a
+// hold ends only when the leader proposes an entry, which it does in a turn (one pass) of the reconciler's loop.
 type holdTimer struct {
 	// correctedAt is when the last entry for a correction was proposed.
 	correctedAt time.Time

@@ -23,7 +23,9 @@ const (
 	stuckConcernsMax = 20
 )
 
-// oversee returns the operations, moves and goals that are stuck, the rights that are missing, and the nodes that are being drained.
+// oversee returns the status's warnings (concerns) about stuck work and missing rights, and the nodes that are being
+// drained. The work is of three kinds: operations sent to a group, moves of shards, and goals, which are things that the
+// planner has yet to achieve, such as replacing a replica.
 func (r *Reconciler) oversee(s *topology.State, now time.Time) *flotillav1.Oversight {
 	o := &flotillav1.Oversight{Concerns: slices.Concat(r.stuckOperations(s, now), r.stuckMoves(s, now)), ZonesArriving: s.ZonesArriving(now)}
 	o.Concerns = append(o.Concerns, r.stalledGoals(s, o.Concerns)...)

@@ -29,8 +29,9 @@ type publishedProgress struct {
 	term       raft.Term
 }
 
-// progressWatch measures the progress of copies during one term. The planner orders only a few copies at a time, so a
-// dry run of the planner forecasts the rest. The result is only displayed, and no decision depends on it.
+// progressWatch measures the progress of copies (transfers of shards and replicas) while this node leads the config group.
+// The planner orders only a few copies at a time, so a dry run of the planner forecasts the rest. The result is only
+// displayed, and no decision depends on it.
 type progressWatch struct {
 	// busy works as a lock: only the goroutine that has set it may use the other fields.
 	busy  atomic.Bool

@@ -12,9 +12,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// A batch whose programs use keys of several groups commits as a multi-shard transaction.
-// The node's client carries it out, and this group is the transaction's home, which means that it decides
-// the outcome.
+// A batch is a set of programs (Redis commands, MULTIs or scripts) that the leader has run in memory, and commits together.
+// If it has used keys of several groups, it commits as a multi-shard transaction, which fails if a key that was read has
+// changed. The node's client, an in-process client of the cluster, sends that transaction. This group decides its outcome.
 
 // commitAcross commits a batch that has read keys of other groups.
 func (b *batchRun) commitAcross(entry *machine.ProgramBatch, finished []*batches.Program) {

@@ -12,9 +12,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 )
 
-// fetch starts to read, from other groups, the keys that the batch's programs name and that the batch does not
-// have yet. The batch runs when they have arrived. fetch returns false if there is nothing to read, so that the
-// caller can run the batch at once.
+// fetch starts to read the keys of other groups that a batch of Redis commands (programs) names and does not have yet. The
+// batch runs when they have arrived. fetch returns false if there is nothing to read, so that the caller can run it at
+// once.
+//
+// If other clients compete for the keys, the read also leaves fences on them, which make other writers wait until the batch
+// ends. A nonzero ticket, the ID of those fences, marks such a read.
 func (b *batchRun) fetch() (isPending bool) {
 	s := b.group.server
 	if s.options.Send == nil {

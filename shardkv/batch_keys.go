@@ -13,7 +13,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// batchKeys reads keys for a batch from this node's replicas and cache.
+// batchKeys reads keys for a batch of Redis commands (programs) that the leader runs in memory. A key of the batch's own
+// group comes from its replica. A key of another group comes from the node's cache, or else from a local replica of that
+// group. Both may be stale, which the commit detects. If neither can be used, the key must be fetched from its group.
 type batchKeys struct {
 	server *Server
 	batch  *batchRun

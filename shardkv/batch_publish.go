@@ -15,7 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// publisher sends the Pub/Sub messages of a group's batches, in the order of their commits.
+// publisher sends the Pub/Sub messages of a group's batches, in the order of their commits. A batch is a set of programs
+// that are committed together, and a program is a client's Redis command, MULTI or script.
 //
 // Only the node that has run a program sends its messages, and it answers the program only after they are delivered.
 // So the client's next messages cannot overtake them. A retry of the program needs more care, because it gets the

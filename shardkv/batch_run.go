@@ -15,8 +15,10 @@ import (
 // programOf returns the batches.Program in which the given leader.Program is embedded.
 func programOf(p *leader.Program) *batches.Program { return callOf(p.Request).program }
 
-// batchRun runs the programs (Redis commands) of a batch in memory, and tells the group's leader.Group what
-// they have changed.
+// batchRun runs a batch: a set of programs (Redis commands, MULTIs or scripts) that are committed together. It fetches the
+// keys that they need from other groups, and runs them in memory. Then it commits their changes, as one log entry or, if
+// other groups are involved, as a transaction. "The leader" is the group's leader.Group, which forms the batches, and gets
+// back the results and the programs that must run again.
 type batchRun struct {
 	batches.Batch
 	group       *group

@@ -10,11 +10,17 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearlog"
 )
 
-// A clear deletes a range of keys, as FLUSHDB does. This file records who has asked for one, if this node is the first to
-// know the user; package clearlog lists the other cases. Each record has a time just before the clear. The group's hybrid
-// logical clock (its moment) is raised past that time first, so that a backup as of that time still has the keys.
+// A clear deletes a range of keys, as FLUSHDB does. This file adds it to the audit trail, with its user and a time to which
+// a backup can be restored to undo it. Each log entry has a hybrid logical timestamp, its moment. The group's moment is
+// raised past the recorded time before the keys are deleted, so a restore to that time still has them.
+//
+// Which function records a clear depends on how it arrives (package clearlog lists the cases outside this file):
+//   - recordClearOps: as an operation of a write that is sent directly to a group.
+//   - runForwarded: as an operation of a request that names no group, which this node forwards to the groups.
+//   - recordCleared: as a command inside a Redis script or MULTI (a program), which the group's leader runs.
 
-// recordClearOps records the clears in a write that its group has admitted, and raises the group's moment past their time.
+// recordClearOps is called before a write is proposed. It records the write's clears if they come straight from a client.
+// In any case it raises the group's moment past their time.
 func (c *call) recordClearOps(q *flotillav1.Request) {
 	recorder, g := clearlog.RecorderOf(c.server.options.Clears), c.group
 	if recorder == nil {
@@ -31,8 +37,8 @@ func (c *call) recordClearOps(q *flotillav1.Request) {
 	}
 }
 
-// runForwarded runs a request that the node's own client carries out, and records its clears unless it is refused. It
-// names the caller in each command, because only the leader learns which of them delete a range.
+// runForwarded calls run, which forwards the request, and records the request's clears unless it is refused as invalid. It
+// also names the caller in each Redis command, because only the leader that runs a command learns whether it is a clear.
 func (c *call) runForwarded(q *flotillav1.Request, run func() *flotillav1.Response) *flotillav1.Response {
 	if !c.origin.isClient() {
 		return run()
@@ -60,7 +66,7 @@ func (c *call) runForwarded(q *flotillav1.Request, run func() *flotillav1.Respon
 	return r
 }
 
-// recordCleared records the ranges that the call's program is about to delete, and puts its commit after their time.
+// recordCleared records the ranges that the call's program is about to delete, and makes its commit get a later moment.
 func (c *call) recordCleared(cleared []clears.Source) {
 	s, g := c.server, c.group
 	recorder := clearlog.RecorderOf(s.options.Clears)

@@ -7,7 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// A group is closed while a restore, an import, a standby or a freeze keeps clients out. A machine.ClosedState says why.
+// A group is closed while a restore, an import, a standby or a freeze keeps clients out. It then refuses their writes and,
+// except during an import, their reads. A machine.ClosedState says why. Its Name is empty if the group is open.
 
 // refuseClosed returns a refusal if the group is closed to the request, and otherwise nil.
 // This is only an early check: the state machine checks log entries again, and answerReads

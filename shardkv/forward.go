@@ -18,8 +18,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// A request to KV.Do that names no group is unrouted. This file forwards it through the node's own client, which finds the
-// groups. Their leaders trust that client like any node, so this node must make the checks that a leader would:
+// A request to KV.Do that names no group is unrouted. This file forwards it through the node's own client, an in-process
+// client of the cluster that finds the groups. Their leaders trust that client like any node, so this node must make the
+// checks that a leader would:
 //
 //	rights   call.authorize checks the request, as if it named a group, and filters its scan. The fields that only nodes
 //	         or the Go client use are refused before that. Redis commands carry the user, for the keys that they compute.

@@ -10,8 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// A group serves only at protocol.Serving or above. Below that it takes no request, watch, pull or call of a backup,
-// drives no move, and proposes only what leads to that level. So no other code of this package knows the lower levels.
+// A group's feature level is the version of the log commands that it may use. A group serves only from the level
+// protocol.Serving on. Below that it refuses requests, watches, shard transfers and backups, and proposes only the entries
+// that lead to that level. So no other code of this package knows the lower levels.
 //
 // This is not only for old data. The log of each new group begins at level 1, and a recovery may return to an old state.
 

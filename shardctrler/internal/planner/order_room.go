@@ -7,7 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// checkRoomForReplica refuses the order if the replica does not fit on the node To.
+// checkRoomForReplica refuses an operator's command (order) to move a replica if the disk of the node c.To lacks room for
+// it. An order that fails c.Check passes here, because it is refused for that reason anyway.
 func checkRoomForReplica(c topology.MoveReplica, s *topology.State, o topology.Observed) error {
 	g, _ := s.Group(c.Group)
 	if c.Check(s) != nil || g.HasMember(c.To) || g.ID == raft.ConfigGroup {

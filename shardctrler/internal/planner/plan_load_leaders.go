@@ -8,8 +8,9 @@ import (
 )
 
 // This file moves leaderships away from nodes that are hot, which means near their CPU limit for some time. That copies no
-// data, so it is tried before any shard moves, and does not wait for running copies. The load model predicts the effect. A
-// node may use more CPU than the model explains; the part of that excess that may follow a leadership is its hidden time.
+// data, so it is tried before any shard moves, and does not wait for running copies. The load model predicts the effect.
+// The aim is the utilization called comfortable. A node may use more CPU than the model explains. The part of that excess
+// that may move with a leadership is called hidden time.
 
 const (
 	// leaderGainMin is the utilization that a hot node must shed for its leaders to move.

@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// planCopies plans which shards and replicas are copied.
+// planCopies plans the transfers of data (copies): moves of shards between groups, and new replicas. It collects the needed
+// ones in a queue, lets the queue choose which run now, and last moves replicas to even out the nodes.
 func (p *planner) planCopies() {
 	p.queue = newCopyQueue(p)
 	p.queue.moves.collect()

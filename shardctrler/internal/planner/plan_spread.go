@@ -11,7 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// This file moves replicas from fuller disks to emptier ones.
+// This file moves replicas from fuller disks to emptier ones. A move takes two plans: moveReplicaAway adds a learner on the
+// emptier node, and swap later makes it a voter in place of another. fullness(w) is how full a node would be with w more
+// replicas of the usual size.
 
 // spreadReplicas moves replicas off disks that are too full, and then evens out the others.
 func (p *planner) spreadReplicas() {

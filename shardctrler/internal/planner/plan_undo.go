@@ -19,7 +19,9 @@ type undoStep struct {
 	need demand
 }
 
-// unfilledGroups returns the groups that still wait for much of their data.
+// unfilledGroups returns the groups that still wait for much of their data. A weight is a relative size: a shard of the
+// usual size weighs 1. A group's weight counts the shards assigned to it, and its servedWeight those that it already
+// serves.
 func (u undoStep) unfilledGroups() []raft.GroupID {
 	meanWeight := u.meanGroupWeight()
 	return slices.DeleteFunc(u.state.ServingGroups(), func(id raft.GroupID) bool {

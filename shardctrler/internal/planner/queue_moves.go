@@ -26,7 +26,8 @@ type moveQueue struct {
 	toBegin  []topology.OperationID
 }
 
-// urgencyOf returns the urgency of a shard's move. An order pins its shard, and the planner moves no pinned shard.
+// urgencyOf returns the priority of a shard's move, which follows from its cause: an operator's command (order), a drain,
+// the relief of an overloaded node or group, or plain balancing. Only an order moves a shard to a group where it is pinned.
 func (q *moveQueue) urgencyOf(shard shardmap.ShardID, from, to raft.GroupID) Urgency {
 	s := q.state
 	config := s.Config()
@@ -45,7 +46,8 @@ func (q *moveQueue) urgencyOf(shard shardmap.ShardID, from, to raft.GroupID) Urg
 	return UrgencyBalancing
 }
 
-// collect adds the active moves to the queue, and the shards that need one.
+// collect adds the active moves to the queue, and the shards that need one. It marks as Ending the moves that must be left
+// to finish.
 func (q *moveQueue) collect() {
 	s := q.state
 	if len(s.Configs) == 0 {

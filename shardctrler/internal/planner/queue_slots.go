@@ -18,7 +18,9 @@ const (
 	smallShardBytes = 8 << 20
 )
 
-// moveSlots counts the moves that run in one plan. The queue offers them in the order of their urgency.
+// moveSlots counts the moves (each a Copy) that run in one plan. The queue offers them, the most urgent first. A move
+// counts at both its ends, the source and the target: once for the group, and once for the node that should lead that
+// group.
 type moveSlots struct {
 	view *clusterView
 	// large counts the moves of each group, except for small ones.

@@ -6,8 +6,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/clears"
 )
 
-// RecordClears adds an event for each clear, or merges it into the event that another report has made. So it may be
-// repeated. It needs feature level 7. Its result is nil.
+// RecordClears adds clears, which are deletions of a range of keys such as FLUSHDB, to the cluster's event log. Several
+// nodes may report the same clear, and their reports merge into one event. So the command may be repeated. It needs feature
+// level 7. Its result is nil.
 type RecordClears struct{ Clears []clears.Clear }
 
 func (RecordClears) tag() byte { return tagRecordClears }
@@ -37,8 +38,9 @@ func clearEvent(c clears.Clear) Event {
 	return Event{Kind: "clear", Time: c.Before, Subject: c.Subject(), Reason: c.Summary(), User: c.User, host: c.Host, clear: &c}
 }
 
-// mergeClear returns the event that a report belongs to, or nil if there is none. It also returns the new content of
-// the event.
+// mergeClear returns the event that a report belongs to, or nil if there is none, and the new content of the event. Reports
+// belong together if they have the same source (user, host and range) and ID. Without an ID, they must also be close in
+// time. Before is a time just before the deletion, and Last is the time of its latest request.
 func mergeClear(events []Event, c clears.Clear) (old *Event, merged clears.Clear) {
 	c.Source = c.Source.Bounded()
 	for i := len(events) - 1; i >= 0; i-- {

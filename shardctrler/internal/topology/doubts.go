@@ -13,6 +13,9 @@ import (
 // config group continues from an earlier state, so the table may disagree with the shards that the groups hold. Each group
 // that may differ is in doubt (it has a Doubt). A Settle operation asks its leader which shards it has, and for each shard
 // the higher generation (the later assignment) wins. Until then the planner moves none of the group's shards.
+//
+// A doubt starts unreported. It is Told if the group has reported but must wait for other groups' reports, and Settled once
+// the table agrees with the report. It is removed when none of the group's shards is missing.
 
 // tableDiff describes how the shards of a group differ from the shard table.
 type tableDiff struct {

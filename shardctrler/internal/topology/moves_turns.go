@@ -9,8 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// BeginMoves lets recorded moves begin, so that the reconciler sends them to their groups. It takes effect when it is
-// committed, and exists from feature level 6 on.
+// BeginMoves lets moves of shards begin. A move is first only recorded, and waits for its turn in the planner's queue. Once
+// it has begun, the reconciler sends it to its groups. BeginMoves takes effect when it is committed, and exists from
+// feature level 6 on.
 type BeginMoves struct{ Moves []OperationID }
 
 func (BeginMoves) Kind() string                  { return "begin-moves" }

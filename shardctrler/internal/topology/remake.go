@@ -11,9 +11,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A shard is lost if its group has reported that it does not have it, if no group has reported it since a recovery, or
-// if its whole group is lost. An operator can have it created again without keys. The table then gives it a new
-// generation, and the next Settle tells its group.
+// This file remakes lost shards: on an operator's command (order), it has them created again without keys. A shard is lost
+// if its group has reported that it does not have it, if no group has reported it since a recovery, or if its whole group
+// is lost. The shard table gives a remade shard a higher generation (the version of its assignment), and the group's Doubt,
+// its record of open differences from the table, lists it. The next Settle operation then tells the group to create it.
 
 // remakeGenerationJump is added to the generation of a shard that is created again. It exceeds any number of
 // generations that the table can have missed, so that neither an old map nor an old copy that reappears wins over

@@ -9,7 +9,8 @@ import (
 )
 
 // This file tracks how long each node and group has been near its processor limit, which is called its strain. The planner
-// uses that to move leaders and shards only for a lasting overload, and to give no work back too soon.
+// uses that to move leaders and shards only for a lasting overload, and to give no work back too soon. A node or group is
+// hot once it has been near its limit for LoadSettleTime. Afterwards it rests: it gets no work back for RestTime.
 
 // LoadSettleTime is how long three conditions must have held before load is balanced: the leaders have measured
 // their loads, no shard of the groups concerned has moved, and the node or group has been overloaded.

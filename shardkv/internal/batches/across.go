@@ -7,9 +7,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A batch that uses keys of other groups runs optimistically on the values that this node has: those cached from
-// earlier batches, and those in its own replicas of these groups. It fetches the remaining keys. The transaction that
-// commits the batch checks all keys that were read. If one has changed, the programs run again on freshly fetched keys.
+// A batch is a set of programs (Redis commands, MULTIs or scripts) that commit together. One that uses keys of other groups
+// runs optimistically on the values that this node has: those cached from earlier batches, and those in its own replicas of
+// these groups. It fetches the remaining keys. The transaction that commits the batch checks all keys that were read. If
+// one has changed, the programs run again on freshly fetched keys. After such a conflict a program is contended: its next
+// fetch leaves fences, which make other writers of the keys wait.
 
 // CrossGroupState is the state of a batch that uses keys of other groups.
 type CrossGroupState struct {

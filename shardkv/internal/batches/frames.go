@@ -12,8 +12,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// A frame holds small commands of many callers. Each of them runs as a separate program. It must stay within its own
-// shard, read only a few pages, and finish within microseconds. Otherwise it is refused.
+// A frame is one request with small, independent Redis commands (parts) of many callers. Each runs in memory, as a program
+// of its own. It must stay within its own shard, read only a few pages (the records of a large collection), and finish
+// within microseconds. Otherwise that command is undone and refused, and the others proceed.
 
 const (
 	// framePagesMax is how many pages of collections a command of a frame may read.

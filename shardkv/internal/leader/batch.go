@@ -10,7 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Programs run in batches. A program is a list of Redis commands that run together, and a batch is one log command.
+// Programs run in batches. A program is a list of Redis commands that run together, such as a MULTI or a script. The
+// caller, which drives this Group, runs a batch in memory, and its changes become one log entry. A frame is a program of
+// small, independent commands from many clients. A program is lengthy if it may hold its keys too long for frames to wait.
 //
 // Programs that declare the same keys run in one batch, one after another, in the order of arrival. Later ones wait
 // until the batch is committed, and then run together. So all programs that wait for a hot key share one log write, and

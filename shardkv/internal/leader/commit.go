@@ -6,8 +6,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// This file proposes the log entry of a request once its keys are free, and handles the result. It also has the two
-// proposals that keep a retried request from taking effect twice: numberClosing and duplicateCheck.
+// This file proposes the log entry of a request once no transaction or other holder blocks its keys, and handles the
+// result. It also has the two proposals that keep a retried request from taking effect twice: numberClosing and
+// duplicateCheck.
 
 // decodedCommand returns the given command if it is not nil. Otherwise it decodes r.Command.
 func (r *Request) decodedCommand(command machine.Command) machine.Command {

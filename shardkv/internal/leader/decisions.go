@@ -11,9 +11,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// The leader of a transaction's home group sends the decision to the participants, and resends it until all have
-// confirmed it. Then the home deletes the decision. The confirmations carry the participants' results, for clients that
-// want them. If a client retries after the decision was deleted, the participants return their recorded answers.
+// This file is the second phase of two-phase commit. A transaction's home group is its coordinator, and stores the decision
+// (verdict). Its leader resends the decision to the other groups, the participants, until all have confirmed it. Then the
+// home deletes (forgets) the decision. The confirmations carry the participants' results, for clients that want them. If a
+// client retries after the decision was deleted, the participants return their recorded answers.
 
 // Limits of the messages to participants, and of forgetting decisions.
 const (
