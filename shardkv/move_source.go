@@ -20,7 +20,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
 )
 
-// Pull answers the target of a move; see the Migration service.
+// Pull serves the source's side of a shard's move; see the Migration service. The target drives the move. It asks for the
+// shard's data in batches called pages (WANT_SCAN), then for what has changed since (WANT_TOUCHED), then for the source to
+// stop serving (WANT_HAND_OFF), and finally to delete its data, its copy (WANT_DELETE). A ballot is one replica's checksum
+// (digest) of that copy, by which the replicas confirm that the leader's data is intact.
 func (s *Server) Pull(ctx context.Context, q *flotillav1.PullRequest) (*flotillav1.PullResponse, error) {
 	next := make(chan func(), 1) // At most one step is pending at a time.
 	var answer *flotillav1.PullResponse

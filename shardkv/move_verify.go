@@ -10,7 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
 )
 
-// verifier reads the stored copy of a shard that has moved into a group, and reports the result to the move's importer.
+// verifier reads back a shard that has moved into a group, and checks that it equals what the source group handed over. It
+// compares either a checksum of the whole shard (its digest), or one batch of the source's records (a page). It reports the
+// result to the importer, which decides the steps of the move.
 type verifier struct {
 	group    *group
 	id       moves.ImportID

@@ -12,8 +12,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
 )
 
-// This file drives a group's leader.Group: it feeds inputs to it, and carries out its
-// outputs.
+// This file drives a group's leader.Group, the state machine without I/O that decides when requests wait, run or are
+// proposed. A step feeds it one input under a lock, and then carries out its outputs: proposals, answers, messages to other
+// groups, and batches of programs (lists of Redis commands) to run.
 
 // outputs pools the outputs of steps. Steps nest if a proposal fails at once, so each step
 // needs its own.

@@ -7,9 +7,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// A prepared transaction is in doubt until its participant learns the decision. If the client stops sending, the
-// participant asks the transaction's home group, and then resolves the transaction itself. If the home has not decided
-// yet, asking aborts the transaction. So locks are released without the client, as soon as the home group responds.
+// In two-phase commit, one group (the home) decides a transaction, and the others (participants) lock keys at Prepare and
+// store an intent. The transaction is in doubt until the participant learns the decision. If the client stops sending, the
+// participant asks the home, and then applies the decision (resolves) itself. If the home has not decided yet, asking
+// aborts the transaction. So locks are released without the client, as soon as the home responds.
 
 const (
 	// askHomeAfter is how long after the client's last message a participant asks the home. A live client repeats
@@ -33,7 +34,8 @@ type askTimer struct {
 	yields bool
 }
 
-// isDue reports whether it is time to ask the home. A transaction that yields gets no time if others wait for it.
+// isDue reports whether it is time to ask the home. A transaction that yields has agreed to be aborted in favour of others,
+// so it is due as soon as they wait for its locks.
 func (d *askTimer) isDue(now time.Time, isWaitedFor bool) bool {
 	return !now.Before(d.nextAskAt) || (d.yields && isWaitedFor && d.failures == 0)
 }

@@ -7,8 +7,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// A read that finds a locked key cannot tell what its value is: the transaction may have been decided already, and only
-// its home knows. So the read waits until the lock ends, and reads again.
+// A read that finds a key locked by a transaction cannot tell its value: the transaction may have committed already, and
+// only the group that decides it (its home) knows. So the read waits until the lock ends, and reads again from a new
+// snapshot of the store (a view). An intent is the stored record of the transaction that holds the lock. A barrier keeps
+// new locks off the keys of a waiting read.
 
 // LockOn returns the intent behind a lock that a read has found in a view of the store. viewIndex is the
 // view's log index. LockOn returns nil if the lock has since been released, or if the view is newer than the last

@@ -10,6 +10,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
+// This file makes requests wait for keys in the group's lock table. A holder has keys: it is a transaction, a running batch
+// of programs (lists of Redis commands), a moving shard, or a fence, which reserves keys for a program that keeps losing
+// conflicts. A full fence blocks reads too, except for requests with its ticket. A request that needs a held key is a
+// waiter, and is admitted when its keys are free.
+
 // Limits of a lock table. Beyond them, requests that would wait are refused.
 const (
 	waitersMax     = 16_384

@@ -5,7 +5,12 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// applyWrite applies a write. If the write is a retry, it returns the recorded answer instead.
+// applyWrite applies a client's write to one shard. The client numbers the writes of its session, and the shard records the
+// answer under that number, so a retry gets the recorded answer instead.
+//
+// A new write is refused if the shard is in quarantine (a move has changed its data), if a transaction has locked a key, or
+// if a key would expire early because the group's time is ahead of the clocks. While the shard is moving, a write that
+// deletes a large range of keys (a clear) is either refused, or cancels the move out of this group (the export).
 func (m *Machine) applyWrite(b *statestore.Batch, w *Write) (*Answer, error) {
 	sh, refusal := m.servedShard(w.Shard)
 	if refusal != nil {

@@ -8,11 +8,13 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// changeTracker records changes of shards that take part in a move.
+// changeTracker records the changes of shards that are moving between groups. A group's stored data of a shard is its copy,
+// and a digest is a checksum of that copy.
 //
-// At the source it records a "touch" for each changed item (a key, an answer, a session or a span), so that the target
-// can copy the item again. It also tracks how the copy's digest has changed since the DigestScan began. At the target
-// it maintains the copy's digest until the move is verified, and writes tombstones if the move needs them.
+// At the source it logs the name of each changed item (a "touch"), so that the target can fetch the item again. An item is
+// a key, an answer that is kept for retries, a client session, or a deleted range of keys (a span). The source also tracks
+// how the digest has changed since the DigestScan began to compute it. The target updates its digest until the move is
+// verified, and writes tombstones for deleted keys if the move needs them.
 type changeTracker struct {
 	// index is the index of the entry that is being applied.
 	index raft.Index

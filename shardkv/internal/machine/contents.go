@@ -11,9 +11,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// VisitContents visits the records of a shard's copy that are live at the given time, in name order. If visitPages is true,
-// it visits the pages of large collections and the receipts. Otherwise it visits the keys. Expired and deleted data is
-// skipped even if it is still stored. visit must not retain its arguments.
+// VisitContents visits the records that a group stores for a shard (its copy) and that are live at the given time, in name
+// order. If visitPages is false, it visits the keys. Otherwise it visits the pages, which are the separately stored parts
+// of large values, and the receipts, which are the stored replies of commands that must not run twice. Expired and deleted
+// data is skipped even if it is still stored. visit must not retain its arguments.
 func VisitContents(view *statestore.View, shard shardmap.ShardID, inc Incarnation, time int64, visitPages bool, visit func(name []byte, r Record) error) error {
 	c := contentsReader{view: view, shard: shard, inc: inc, time: time, visit: visit}
 	from, to := keyname.PageRange()

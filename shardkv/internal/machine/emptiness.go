@@ -7,7 +7,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// content says what keeps a shard from being empty. If it has several kinds, the highest counts.
+// content says what keeps a shard from being empty, which a restore or an import requires. If the shard has several kinds,
+// the highest counts. An owner is a client's lease, a virtual etcd is an etcd key space stored in one key, a receipt is the
+// stored reply of a command that must not run twice, and a page is a part of a large value.
 type content int
 
 const (

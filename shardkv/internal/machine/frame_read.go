@@ -8,9 +8,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// ReadFrame answers a frame of gets, which holds the small reads of many callers, from a view with the given group time.
-// It refuses a command if open returns no copy for it, or if it needs pages. It also does so if a key has expired by the
-// clock but not by the group's time, because the leader must first commit the newer time.
+// ReadFrame answers a frame, which is a batch of small reads (commands) of many callers, from a snapshot of the store. time
+// is the group's time, which advances only with log entries, and clock is the present. open locates a shard's data.
+//
+// A command is refused, and its caller retries it alone, if open returns false, or if it needs a large string that is
+// stored in several records (pages). It is also refused if a key has expired by clock but not by time, because the leader
+// must first commit the newer time.
 func ReadFrame(
 	view *statestore.View, commands []byte, time, clock int64, open func(shardmap.ShardID, []Op) (c Copy, ok bool, err error),
 ) (answers []byte, err error) {

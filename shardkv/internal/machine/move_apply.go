@@ -7,7 +7,12 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// applyMove carries out an entry of a move. A refused entry has no effect.
+// applyMove applies a log entry that moves a shard between groups. A refused entry has no effect.
+//
+// A move normally runs in this order. The target begins an import, and the source an export. The target stores the shard's
+// data (Chunk), and then the later writes (Changes). The source stops serving the shard (HandOff), and the target starts
+// (Activate). The target verifies its stored data (its copy), and the source deletes its own. The other kinds cancel or
+// repair a move.
 func (m *Machine) applyMove(b *statestore.Batch, c *MoveEntry) (*Answer, error) {
 	sh := m.shards[c.Shard]
 	if sh == nil {

@@ -8,9 +8,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// A move must read each cleared key to take it out of a digest. A clear is large if that is too much work for one entry.
-// Below level 7 such a clear is refused. From level 7 on it ends an export. An imported copy refuses it until the
-// verification has a result, because only the digest can show that the remaining keys are intact.
+// A clear deletes a range of keys. While a shard moves, both groups maintain a checksum of it (a digest), so they must read
+// each cleared key to subtract it. A clear is large if that is too much work for one log entry. Below feature level 7 it is
+// refused. From level 7 on it cancels the move at the source (the export). The target refuses it until it has checked its
+// stored data, because only the digest can show that the remaining keys are intact.
 
 // endedExportsMax is how many moves of a shard in a row large clears may end. The next move refuses them, because a shard
 // that is cleared often could otherwise never leave its group.

@@ -2,8 +2,9 @@ package machine
 
 import "github.com/flotilla-kv/flotilla/raft/statestore"
 
-// settleShard reconciles a shard with the shard table after a group was recovered from an earlier state. According to
-// the table, group c.Peer serves the shard at generation c.Generation.
+// settleShard reconciles this group's data of a shard (its copy) with the cluster's shard table, after a group was
+// recovered from an earlier state. According to the table, group c.Peer serves the shard at generation c.Generation. A
+// generation is a number that rises whenever the shard changes owner.
 //
 // A local copy of that generation or a later one stays as it is. An older copy is dropped if c.Peer is another group,
 // or if the copy is still being imported. Otherwise the recovery has lost the move that brought the shard back, and the

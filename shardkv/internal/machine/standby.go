@@ -6,8 +6,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
-// Standby is the replication progress of one group in a standby cluster. It lets the standby take over even if both the
-// archive and the process that follows the archive are lost.
+// Standby is the replication progress of one group in a standby cluster. A separate process feeds that cluster from the
+// archive, the continuous backup of the source cluster, in numbered writes (rounds). Standby lets the cluster take over
+// even if both the archive and that process are lost.
 type Standby struct {
 	// Source is the location of the archive.
 	Source string

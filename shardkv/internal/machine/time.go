@@ -8,18 +8,22 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// stepBackMin is how far an entry's stamp must be below the group's time before the time steps back. Smaller
+// stepBackMin is how far a log entry's timestamp must be below the group's time before that time is set back. Smaller
 // differences are normal clock skew between leaders.
 const stepBackMin = time.Second
 
-// advance sets the group's time for an entry, and removes keys that have expired.
+// advance sets the group's time for a log entry, and removes keys that have expired. It updates four values:
 //
-// From level 2 on, a much lower stamp shows that clocks were ahead, and the time steps back to it. To keep expired keys
-// from reappearing, the step waits until all keys that had expired by the old time are removed from the served shards.
-// Until then the group's time stands still, and each entry removes more of these keys.
+//   - m.stamp is the wall-clock time at which the leader proposed the entry.
+//   - m.clock is the same, but capped while expiry is paused, in a standby cluster or during an import.
+//   - m.state.Time, the group's time, decides which keys have expired. Normally it is the highest m.clock so far.
+//   - The moment is the group's hybrid logical clock, which orders events across groups. It is not capped.
 //
-// ClosedState.Until caps only the group's time. The hybrid logical clock and the checks of new sessions use the uncapped
-// stamp.
+// From feature level 2 on, an m.clock far below the group's time shows that clocks were ahead, and the time is set back to
+// m.clock. Expired keys must not reappear, so that happens only once they are all removed from the served shards. Until
+// then the group's time stands still, and each entry removes more of them.
+//
+// The cap is ClosedState.Until. The checks of new client sessions ignore it, and use m.stamp.
 func (m *Machine) advance(b *statestore.Batch, e Entry) error {
 	m.stamp = e.Stamp
 	m.clock = m.state.Closed.CapTime(e.Stamp)
@@ -39,21 +43,21 @@ func (m *Machine) advance(b *statestore.Batch, e Entry) error {
 	return m.runCleanups(b)
 }
 
-// isTimeAhead reports whether the group's time has to step back to the stamp of the current entry.
+// isTimeAhead reports whether the group's time must be set back to m.clock.
 func (m *Machine) isTimeAhead() bool { return IsTimeAhead(m.state.Level, m.state.Time, m.clock) }
 
-// IsTimeAhead reports whether an entry with this stamp requires the group's time to step back.
+// IsTimeAhead reports whether an entry with this timestamp requires the group's time to be set back.
 func IsTimeAhead(level uint32, time, stamp int64) bool {
 	return time-stepBackMin.Milliseconds() > stamp && level >= protocol.Level2
 }
 
-// refuseTimeAhead returns the answer to a command that would lose keys if it ran before the group's time has stepped
-// back. The command must be retried. Each attempt removes more of the expired keys that delay the step.
+// refuseTimeAhead returns the answer to a command that would lose keys if it ran before the group's time is set back. The
+// command must be retried. Each attempt removes more of the expired keys that are in the way.
 func refuseTimeAhead() *Answer {
 	return Refuse(CodeBusy, "the clocks of the group were ahead, and it still removes keys that expired then")
 }
 
-// roundUpToStep rounds a time up to a multiple of expiryStep.
+// roundUpToStep rounds a time up to a multiple of expiryStep, the interval at which expired keys are removed.
 func roundUpToStep(time int64) int64 {
 	if rest := time % expiryStep; rest != 0 && time < math.MaxInt64-expiryStep {
 		return time + expiryStep - rest

@@ -7,8 +7,11 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// refuseLocked is the answer to a write that names a locked key. It was not recorded, so the write
-// can be repeated under its number when the key is free.
+// A transaction on several groups locks its keys between its two phases, Prepare and Resolve. For that time the group
+// stores an intent: the transaction's compares and operations, in one part for each shard. A span is a range of keys.
+
+// refuseLocked returns the answer to a write that uses a locked key. The answer is not recorded, so the write can be
+// retried with the same sequence number when the key is free.
 func refuseLocked(sh *Shard) *Answer {
 	a := Refuse(CodeBusy, fmt.Sprintf("a transaction on several shards has locked a key of shard %d", sh.ID))
 	a.Locked = true

@@ -5,8 +5,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Clients rely on increasing versions, in conditional writes and as the tokens of locks. So if writes of a shard were
-// lost, its write count must skip all versions that they may have had.
+// A key's version is the write count of its shard at the key's last write. Clients rely on increasing versions, in
+// conditional writes and as the fencing tokens of locks. Writes can be lost in a recovery, which restarts a group that has
+// lost its majority from an older state. The write count must then skip all versions that they may have had. A shard's
+// generation rises with each change of owner, and a group's floor rises with each recovery.
 
 // writesPerGeneration is more than a lost copy of a shard can have written beyond the copy that is left. A recreated
 // shard skips it once for each generation.

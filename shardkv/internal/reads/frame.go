@@ -9,8 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// frameRead has the small reads of many callers: either gets or programs. It never waits, but refuses a command that meets
-// an obstacle, or whose key has expired only by the clock.
+// frameRead answers a frame: a batch of small reads of many callers, either gets or programs (lists of Redis commands). It
+// never waits. It refuses a command whose key is locked, is not served here, or has expired by the wall clock but not yet
+// by the time in the group's log. The client then retries that command alone.
 type frameRead struct {
 	commands    []byte
 	hasPrograms bool

@@ -20,8 +20,9 @@ const ShortScanKeys = 64
 // the others with several requests, which can run at the same time.
 const declinedShardsMax = 15
 
-// scan reads one range in the request's shard and in further ones. It ends before a shard with an obstacle. The caller's
-// next request begins there, and is redirected or waits.
+// scan reads one key range in the request's shard and in further ones. It returns either one sorted batch of keys for all
+// shards (a merged page), or a page for each shard. It ends before a shard with an obstacle, such as a locked key or a
+// shard that is not served here. The caller's next request begins there, and is redirected or waits.
 type scan struct {
 	shard   shardmap.ShardID
 	query   machine.Query

@@ -36,7 +36,8 @@ type limit struct {
 
 func (m *meter) hasReached(l limit) bool { return m.cost >= l.cost || time.Now().After(l.time) }
 
-// cursor walks forward through the records of a selection, up to the key hi.
+// cursor walks forward through the stored records for a sample of disk usage, up to the key hi. It visits only a selection:
+// the same ranges of key names in each of several locally stored shards (copies).
 type cursor struct {
 	view      *statestore.View
 	meter     *meter

@@ -35,8 +35,9 @@ type historyGap string
 
 func (e historyGap) Error() string { return string(e) }
 
-// Report sends the events in the next piece of the history. hasMore is true if it should be called again at
-// once, and hasEnded is true if the stream must end.
+// Report sends the events in the next piece of the history, the group's in-memory buffer of recent writes. It also advances
+// the horizon, the time up to which the client has been sent all acknowledged writes. hasMore is true if Report should be
+// called again at once, and hasEnded is true if the stream must end.
 func (w *Watch) Report(ctx context.Context) (hasMore, hasEnded bool, err error) {
 	hasMore, err = w.reportPiece(ctx)
 	var gap historyGap

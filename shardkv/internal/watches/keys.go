@@ -29,8 +29,9 @@ const (
 	PageTimeout = 30 * time.Second
 )
 
-// beginWithKeys sends the initial snapshots of the next shards, and reports whether more remain. It returns after a
-// large shard, so that the shards that have already begun do not fall behind the history.
+// beginWithKeys sends the current keys (the initial snapshot) of the next shards, in batches called pages, and reports
+// whether more shards remain. Later changes come from the history, a bounded buffer of recent writes. So it returns after a
+// large shard, before the history drops changes of the shards that have already begun.
 func (w *Watch) beginWithKeys(ctx context.Context) (hasMore bool, err error) {
 	if w.waitsForIntents() || w.nextWithKeys() == nil {
 		return false, nil

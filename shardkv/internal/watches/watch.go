@@ -42,7 +42,8 @@ type Counts struct {
 	Compacted atomic.Uint64
 }
 
-// Watch reports the changes of some shards. Only one goroutine may use it.
+// Watch streams the changes of some shards to a client. It reads them from the history, the group's in-memory buffer of
+// recent writes, and keeps its position in each shard in a cursor. Only one goroutine may use it.
 type Watch struct {
 	source    Source
 	sharding  shardmap.Sharding
