@@ -41,7 +41,7 @@ func (c *Controller) changeAccess(ctx context.Context, r *flotillav1.ChangeAcces
 	return &flotillav1.ChangeAccessResponse{Revision: s.Access.Revision, Deleted: uint32(outcome.Deleted)}, nil
 }
 
-// accessSubject returns the subject of the order, which names what it changes.
+// accessSubject names what a request changes. That is the subject of its order, as an operator's command is called.
 func accessSubject(r *flotillav1.ChangeAccessRequest) string {
 	switch deleted := r.GetDeleteUsers().GetNames(); {
 	case r.GetSetUser() != nil:

@@ -13,7 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// Certificates registers the common names of the nodes' certificates, which needs feature level 9.
+// Certificates records the common names of the nodes' TLS certificates in the cluster's metadata, from which each node gets
+// them with its shard map. That needs feature level 9, a cluster-wide version that rises after an upgrade.
 type Certificates struct{ c *Controller }
 
 // CertificatesOf returns the part of a controller that registers certificates.

@@ -31,7 +31,7 @@ type CopiesServer struct {
 // NewCopiesServer returns the Copies service of a controller.
 func NewCopiesServer(c *Controller) *CopiesServer { return &CopiesServer{c: c} }
 
-// publishedTurn is what the reconciler knew at its last turn. It is never modified.
+// publishedTurn is what the reconciler, the cluster's control loop, knew in its last iteration (turn). It is never modified.
 type publishedTurn struct {
 	term      raft.Term
 	state     *topology.State

@@ -64,7 +64,7 @@ func eventToWire(e topology.Event, names phrase.Names) *flotillav1.Event {
 	return w
 }
 
-// orderLog writes the orders that a replica of the config group applies to the node's log.
+// orderLog writes operators' commands (orders) to the node's log, as its replica of the config group applies them.
 type orderLog struct {
 	logger *slog.Logger
 	// since is the time of the oldest order to log, in Unix milliseconds. A replica that starts applies older ones again.

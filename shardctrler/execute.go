@@ -13,9 +13,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Execute carries out an operation if this node leads the group. A leader transfer
-// without an operation ID is an operator's request: the config group records it, and
-// the reconciler carries it out.
+// Execute carries out an operation, such as a membership change or a shard move, if this node leads the group. Operations
+// come from the reconciler, the control loop at the leader of the config group (the cluster's metadata group). A leader
+// transfer without an operation ID is an operator's request: the config group records it for the reconciler.
 func (c *Controller) Execute(ctx context.Context, r *flotillav1.ExecuteRequest) (*flotillav1.ExecuteResponse, error) {
 	id, host, _ := c.parts()
 	if host == nil {

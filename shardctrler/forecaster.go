@@ -18,8 +18,8 @@ const (
 	forecastTimeout     = 20 * time.Second
 )
 
-// forecaster predicts the copies that the planner will order, during one term. It makes one forecast at a time, and all
-// callers share it. The result is only displayed, and no decision depends on it.
+// forecaster predicts the shard moves and new replicas (copies) that the planner will order, during one Raft term. It makes
+// one forecast at a time, and all callers share it. The result is only displayed, and no decision depends on it.
 type forecaster struct {
 	// requests carries the inputs of the next forecast to the method run.
 	requests chan forecastRequest

@@ -62,9 +62,9 @@ func (h *Host) admit(r *replica, size int64) bool {
 	return true
 }
 
-// propose combines the queued proposals into entries. Proposals stay queued while the core transfers its leadership or
-// has too many uncommitted entries, while the disk is too far behind, and while the clocks of a quorum are unknown.
-// Admission control limits how many can wait.
+// propose combines the queued proposals into log entries. Each entry gets a timestamp that is derived from the voters'
+// clocks. Proposals stay queued while too few of those clocks are known, while the disk is too far behind, and while the
+// Raft core transfers its leadership or has too many uncommitted entries. Admission control limits how many can wait.
 func (r *replica) propose() {
 	for len(r.queuedProposals) > 0 {
 		if role := r.core.Role(); role != raft.Leader {

@@ -27,7 +27,7 @@ type sendRequest struct {
 	r         *replica
 	to        raft.Member
 	notBefore time.Time
-	// startedAt is when the last attempt started, and parkedFor is how long that attempt was parked.
+	// startedAt is when the last attempt started, and parkedFor is how long that attempt was paused.
 	startedAt time.Time
 	parkedFor time.Duration
 	// failed is true if the last attempt failed for a reason other than a busy receiver.
@@ -56,7 +56,7 @@ type snapshotSender struct {
 	closed bool
 	// comparing lists the sends that wait while the leader compares its state with other replicas; see mayOverwrite.
 	comparing []sendRequest
-	// parked lists the transfers that are held. They do not count as running.
+	// parked lists the transfers to learners that are paused (held) by Options.IsHeld. They do not count as running.
 	parked []*learnerTransfer
 }
 
@@ -139,8 +139,8 @@ func (s *snapshotSender) runManual() {
 	}
 }
 
-// sendNext streams the snapshot that has waited longest, among those that can begin. It returns false if
-// there is none.
+// sendNext streams the snapshot that has waited longest, among those that can begin. It returns false if there is none. A
+// snapshot is witnessed if a comparison has found the sender's state equal to that of another replica.
 func (s *snapshotSender) sendNext() bool {
 	req, ok := s.nextDue()
 	if !ok {
@@ -419,10 +419,9 @@ func addAll(ctx context.Context, install *statestore.Install, nextChunk func() (
 	}
 }
 
-// replaceState replaces the state durably and tells the core. The core's next write makes its log
-// begin after the snapshot's mark, and when that is durable, the core acknowledges the snapshot.
-// The apply queue is paused meanwhile. The core must take no step after it has agreed to the snapshot and
-// before it is told that the state is replaced.
+// replaceState replaces the state durably and tells the Raft core. The caller has paused the apply queue. The core must take
+// no step between agreeing to the snapshot and learning of the new state, so the replica is frozen for that time. The core's
+// next write makes its log begin after the snapshot's last entry. Once that is durable, it acknowledges the snapshot.
 func (r *replica) replaceState(header transport.SnapshotHeader, install *statestore.Install) (refusal error) {
 	ran := r.worker.run(func() {
 		refusal = r.checkWanted(header)

@@ -22,8 +22,10 @@ var (
 // is detached from the pool and replaced.
 const detachAfter = 2
 
-// suspension tracks a replica whose data is intact but whose state machine cannot continue. The replica reports itself
-// as halted, so that another one leads. It refuses repairs, which would not help.
+// suspension tracks a replica whose data is intact but whose state machine cannot continue. The replica reports itself as
+// halted, so that another one leads. It refuses repairs, which would not help. An applier is a goroutine of the pool that
+// applies entries. If one blocks in Apply, the watchdog first replaces (detaches) it. If the call still does not return, the
+// watchdog suspends the replica until the batch ends.
 type suspension struct {
 	// reason is nil unless the replica is suspended.
 	reason atomic.Pointer[error]

@@ -6,7 +6,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// tick gives the awake replicas the ticks that are due, and starts campaigns.
+// tick gives the Raft ticks that are due to the worker's awake replicas, and starts their election campaigns. An idle group
+// sleeps: it gets no ticks and sends no heartbeats. A replica is frozen while a snapshot replaces its state.
 func (w *worker) tick() {
 	interval := w.h.opts.Timing.Tick
 	if len(w.awake) == 0 || w.tickedThrough.IsZero() {
@@ -37,8 +38,8 @@ func (w *worker) tick() {
 	w.startCampaigns(due, w.h.opts.Limits.CampaignsMax-campaignCount)
 }
 
-// excusedTicks returns how many of n ticks must not count towards timeouts; see raft.Raft.Excuse. The proportion is chosen
-// so that an election timeout grows by Options.Lateness.
+// excusedTicks returns how many of n ticks must not count towards timeouts, because nodes have recently been slow. The
+// proportion is chosen so that an election timeout grows by that delay, Options.Lateness.
 func (w *worker) excusedTicks(n int) int {
 	lateness := w.h.opts.Lateness()
 	w.excusedFraction += float64(min(n, maxTicksAtOnce)) * float64(lateness) / float64(lateness+w.h.opts.Timing.Election)

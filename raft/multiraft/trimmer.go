@@ -9,7 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// trimmer compacts the logs and flushes the state store. It runs in one background goroutine.
+// trimmer compacts the Raft logs of a node, in one background goroutine. An entry may be deleted only after the state store
+// has flushed its effects, so the trimmer also starts flushes. Within limits, it keeps entries for lagging members and for
+// archives (continuous backups).
 type trimmer struct {
 	h *Host
 	// unflushedSince is the start of the oldest unflushed batch in Unix nanoseconds, or 0 if there is none.
@@ -38,8 +40,8 @@ type trimmer struct {
 	// durable maps each replica to the last entry whose effects the state store has flushed.
 	durable map[raft.ReplicaKey]raft.Index
 
-	// mu guards caughtUp, which lists the replicas that are no longer suspect. Their mark in the log store is still to
-	// be cleared.
+	// mu guards caughtUp, which lists the replicas that had lost log entries (were suspect), and that a leader has repaired.
+	// Their mark in the log store is still to be cleared.
 	mu       sync.Mutex
 	caughtUp []raft.ReplicaKey
 }

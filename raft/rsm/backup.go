@@ -45,8 +45,8 @@ func (g *Group) Backup(ctx context.Context, w io.Writer) error {
 	return nil
 }
 
-// snapshot returns a current snapshot of the local replica. It fails while a restore is unfinished. Unlike the view of
-// a read, the snapshot may be kept for hours.
+// snapshot returns a current snapshot of the local replica, which may be kept for hours. It fails if a restore or a deletion
+// interferes. To detect that, it reads the phase, the stored record of their progress, before and after.
 func (g *Group) snapshot(ctx context.Context) (*statestore.Snapshot, error) {
 	replica := g.local.Load().replica
 	var phaseBefore phase

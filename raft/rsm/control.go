@@ -10,9 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// Control commands restore and delete a group. This package applies them itself, without the ApplyFunc. They use
-// proposal slots as the application's commands do, so each takes effect at most once. The package comment shows the
-// formats.
+// Control commands restore and delete a group. This package applies them itself, without the ApplyFunc, and each at most
+// once. A restore is a numbered series of such commands, its parts. They take the group from stageServing to stageRestoring,
+// and the last one takes it back. stageDeleted is final. The package comment shows the formats.
 const (
 	controlVersion = 128
 	phaseKey       = "p"

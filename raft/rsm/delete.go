@@ -43,8 +43,9 @@ func (g *Group) onCommitted(replica raft.ReplicaID, currentPhase phase) {
 	}
 }
 
-// recordDeletion records in the ledger that a replica has applied the group's deletion. The other members learn of it
-// through the ledger, because the leader may delete itself before it has announced the commit.
+// recordDeletion records that a replica has applied the group's deletion. It writes to the ledger, the file of deletions and
+// recoveries that nodes forward to each other. The other members learn of the deletion that way, because the leader may
+// delete itself before it has announced the commit.
 func (g *Group) recordDeletion(replica raft.ReplicaID) {
 	applied, _, m, err := g.host.stores.states.Replica(g.key(replica)).Applied()
 	if err == nil && applied > 0 {

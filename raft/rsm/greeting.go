@@ -177,8 +177,9 @@ func (h *Host) greet(ctx context.Context, node raft.NodeID, exchanged *versions,
 	return errStarting
 }
 
-// handleGreeting admits the sender of a greeting, or returns why it cannot. It stops the host if the greeting shows
-// that the host's own directory is wrong.
+// handleGreeting accepts (admits) the sender's process as a peer, or returns why it cannot. A process is identified by its
+// boot number, which grows with each start. It is refused while another process of its node is alive, or if the rosters
+// disagree about a node's data directory. If the greeting shows that this host's own directory is wrong, the host stops.
 func (h *Host) handleGreeting(g *greeting) error {
 	node, sender := g.Roster.Self, g.Roster.ownRecord()
 	if g.Brief && h.peers.checkAdmitted(node, sender.Boot) != nil {

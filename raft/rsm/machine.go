@@ -59,7 +59,8 @@ const (
 	textBytesMax = 4 << 10
 )
 
-// ticket identifies a proposal, so that it takes effect at most once. See "At most once" in the package comment.
+// ticket identifies a proposal, so that it takes effect at most once. A slot works like a client session: it has one
+// proposal at a time, and the group stores its latest serial and outcome. The boot number grows with each start of the node.
 type ticket struct {
 	node         raft.NodeID
 	slot         uint16

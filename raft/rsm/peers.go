@@ -32,7 +32,8 @@ const (
 	regreetPause = 100 * time.Millisecond
 )
 
-// peers tracks the other nodes, each with the stream for this node's requests.
+// peers tracks the other nodes, and keeps a stream to each for this node's requests. A stream opens after a handshake, the
+// greeting, in which two nodes compare their lists of known nodes (rosters). A boot number grows with each start of a node.
 type peers struct {
 	host *Host
 	// started is closed when the host may serve.

@@ -69,8 +69,9 @@ func (g *Group) Recover(ctx context.Context, acceptLoss string) error {
 	return nil
 }
 
-// applyRecovery records a recovery in the ledger, and then changes the replica. In this order, the old replicas of a
-// recovered group are fenced even if the node crashes in between.
+// applyRecovery records a recovery in the ledger, a file that nodes forward to each other, and then changes the replica. In
+// this order, the old replicas stop serving (are fenced) even if the node crashes in between. Old replicas are those with an
+// ID below recovery.floor, except for this one, the survivor.
 func (g *Group) applyRecovery(ctx context.Context, recovery decision) error {
 	h := g.host
 	if err := h.lifetime.enter(); err != nil {

@@ -38,7 +38,8 @@ func (g *Group) Restore(ctx context.Context, sourceGroup raft.GroupID, backup io
 	return nil
 }
 
-// restorer turns a backup into control commands, and proposes one at a time.
+// restorer turns a backup into numbered log commands, its parts, and proposes one at a time. A part consists of pieces: keys
+// with their values, or with a slice of a large value. All parts but the last put the group into stageRestoring.
 type restorer struct {
 	group     *Group
 	id        uint64

@@ -24,7 +24,8 @@ const (
 )
 
 // upkeep periodically checks the local replicas until the host ends. It deletes those that their groups have removed, and
-// asks for the leadership of groups that prefer this node. It does not wake healthy idle groups.
+// asks for the leadership of groups that prefer this node. It does not wake healthy idle groups. A suspect replica has lost
+// log entries. A fenced one must not serve, because of a recovery or a deletion of its group.
 func (h *Host) upkeep() {
 	ctx := h.lifetime.ctx
 	for tick.Sleep(ctx, upkeepEvery) == nil {

@@ -8,7 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// appliedRecord says which entries a replica's state contains.
+// appliedRecord says which Raft log entries a replica's state contains. It is stored with each commit, as the last entry's
+// index (8 bytes) and term (8), flags (1), and the membership.
 type appliedRecord struct {
 	raft.SnapshotMark
 	// installed is true if the state comes from a snapshot and nothing has been applied

@@ -160,7 +160,8 @@ func (c asideCleaner) remove(dir string, marks []string) error {
 	return nil
 }
 
-// areCopiesConfirmed looks at the damage first, because a replica is marked as unconfirmed before its Install ends.
+// areCopiesConfirmed reports whether no replica is damaged or unconfirmed, that is, holds copied data that no third replica
+// has verified. It looks at the damage first, because a replica is marked as unconfirmed before its Install ends.
 func (c asideCleaner) areCopiesConfirmed() bool {
 	return len(c.damage.damageMap.Load().holes) == 0 && len(c.damage.marks.list()) == 0 && len(c.damage.unconfirmedMarks.list()) == 0
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/memtable"
 )
 
-// While reads wait for the disk, a Prefetcher looks up its keys concurrently. That leaves
-// them in the hot table or the block cache, where the real reads find them. Nothing in this
+// A Prefetcher is given keys that will be read soon. While reads wait for the disk, it looks them up concurrently. That
+// leaves them in the store's key cache (the hot table) or the block cache, where the real reads find them. Nothing in this
 // file affects results.
 
 const (

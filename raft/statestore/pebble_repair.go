@@ -21,8 +21,9 @@ const (
 	recheckMax   = time.Hour
 )
 
-// repairer decides what to do about damage. It locates what Pebble reports and what a scrub finds, rewrites the files
-// that have lost nothing, and cuts out the damage that blocks compactions.
+// repairer handles the corruption in Pebble's files that needs no other replica. It finds the unreadable key ranges (spans),
+// rewrites the files that have lost nothing, and cuts out the damage that blocks compactions. The damage map lists the spans
+// of each file. A replica is unlocated if it is marked as damaged, but its unreadable spans are not known yet.
 type repairer struct {
 	db        *pebble.DB
 	files     *pebblefiles.Files

@@ -9,7 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// peer holds the state for another node: the queue of outgoing messages, its liveness, and the connections to it.
+// peer holds the state for another node: the queue of outgoing messages, its liveness, and the connections to it. The pace
+// is how often the two nodes ping each other: never, slowly or quickly. A peer is up while it confirms our pings, and silent
+// if it is pinged but does not. The watcher is the one node that pings all others, and tells them which nodes serve clients.
 type peer struct {
 	id raft.NodeID
 	// wake is signaled when a message is queued.

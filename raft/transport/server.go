@@ -109,7 +109,8 @@ func (t *Transport) serve(receiveLoop func(in *inboundStream) error) error {
 	}
 }
 
-// admit checks the envelope at the beginning of a stream.
+// admit checks a stream's envelope, the header that names the cluster, both nodes and the sender's process (its boot
+// number). It refuses the stream while another process of the same node, a twin, is connected.
 func (t *Transport) admit(wireEnvelope *flotillav1.Envelope) (envelope, error) {
 	e := decodeEnvelope(wireEnvelope)
 	if err := t.check(e); err != nil {
@@ -161,6 +162,8 @@ func (s *raftService) Messages(stream grpc.ClientStreamingServer[flotillav1.Raft
 	return s.t.serve(func(in *inboundStream) error { return s.t.receiveMessages(in, stream) })
 }
 
+// receiveMessages reads a peer's main stream of Raft messages, or its detour, a second stream for large entries. The main
+// stream has a numbered placeholder (stub) for each message on the detour, by which a junction merges the two.
 func (t *Transport) receiveMessages(in *inboundStream, stream grpc.ServerStream) error {
 	batch := new(flotillav1.RaftBatch)
 	pooledBatch := &wire.Borrowed[*flotillav1.RaftBatch]{Message: batch}

@@ -69,7 +69,8 @@ func (x *Explanation) addEvents(s *topology.State) {
 	x.Events = x.Events[max(0, len(x.Events)-explainedEvents):]
 }
 
-// ExplainShard says why a shard is in its group.
+// ExplainShard says why a shard is in its group. A config is a numbered assignment of shards to groups. The assigned group
+// differs from the serving one until the shard has moved. A group's quota is its fair share of the shards.
 func ExplainShard(s *topology.State, o topology.Observed, shard shardmap.ShardID) (*Explanation, error) {
 	if uint64(shard) >= uint64(len(s.Shards)) {
 		return nil, topology.Invalidf("there is no shard %d: the shards are 0 to %d", shard, len(s.Shards)-1)

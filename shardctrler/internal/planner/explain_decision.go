@@ -28,8 +28,9 @@ const (
 	endUnknownText = "ended; its outcome is no longer stored"
 )
 
-// ExplainDecision says what was decided, from which inputs, what the outcome was, and whether a replay gives the
-// same result.
+// ExplainDecision says what was decided, from which inputs, what the outcome was, and whether a replay gives the same
+// result. A decision is the stored record of an operator's command (an order) or of the operations of one plan. A replay
+// decides again from the stored inputs. A config is a numbered assignment of shards to groups.
 func ExplainDecision(s *topology.State, id topology.DecisionID) (*Explanation, error) {
 	d, known := findDecision(s, id)
 	switch {
