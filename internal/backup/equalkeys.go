@@ -18,8 +18,8 @@ type presentKeys struct {
 	lasting int64
 }
 
-// countEqualKeys returns an error if a selected key in a slice of the cluster differs from the backup. A key that belongs
-// to a running program matters only if the restore would write one of its name.
+// countEqualKeys returns an error if a selected key in a slice of the cluster differs from the backup. A key that lives
+// only as long as some client runs, such as a lock, matters only if the restore would write one of its name.
 func (k *keyLoader) countEqualKeys(ctx context.Context, i int) (n presentKeys, err error) {
 	owned := ownedKeys{backup: k.loader.source.cluster}
 	check := func(key *flotillav1.KeyDigest) error {

@@ -11,12 +11,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// An import is either completed or abandoned, and the group that stores ImportKey decides which. A process that deletes
-// keys starts with the shard of ImportKey, with a new fencing token. A process that completes the import marks that
-// group first, and passes the token with which it read ImportKey. The group accepts only the first of these two
-// requests. The other groups refuse deletions with a token older than their data.
+// An import from Redis keeps the cluster closed (read-only) until it is either completed, which keeps its keys, or
+// abandoned, which deletes them. Two commands may try both at once, so the Raft group that stores ImportKey decides. A
+// process that deletes keys starts with the shard of ImportKey, with a new fencing token (Round in requests). A process
+// that completes the import sends OPEN_SOON to that group first, with the token under which it read ImportKey. The group
+// accepts only the first of these two requests. The other groups refuse deletions with a token older than their data.
 
-// ImportKey is the key in database 0 that stores an import's position. Every write of an importer is conditional on it.
+// ImportKey is the key in database 0 that stores an import's checkpoint. Every write of an importer is conditional on it.
 const ImportKey = "flotilla:import"
 
 // ErrAbandoned means that keys of an import were deleted before it was complete.

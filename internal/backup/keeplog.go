@@ -21,9 +21,9 @@ const (
 	keepTimeout = 5 * time.Second
 )
 
-// logKeeper tells the nodes which part of their logs an archive needs. If the archive stalls or is killed, the nodes
-// retain the log after its last record for a while, so that it can resume without a gap. They also report the archive
-// as late.
+// logKeeper tells the nodes which part of their Raft logs an archive (a continuous backup) needs. If the archive stalls or
+// is killed, the nodes retain the log after its last record (saved increment) for a while, so that it can resume without a
+// gap. They also report the archive as late.
 type logKeeper struct {
 	cluster        Cluster
 	recordInterval time.Duration

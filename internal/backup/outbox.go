@@ -19,7 +19,8 @@ const (
 	recordOverheadBytes = 256
 )
 
-// outbox collects records for several shards, and sends them in large requests.
+// outbox collects the records (keys, and parts of large values) that are to be written to a cluster, and sends them in
+// large requests, each for one shard.
 type outbox struct {
 	send    func(shardmap.ShardID, []*flotillav1.LoadRecord) error
 	batches map[shardmap.ShardID]*batch

@@ -11,11 +11,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
-// A whole restore and a standby copy the records of owners along with their keys, so these keys end in the new cluster
-// too. A restore of selected keys copies no owners, and therefore must not copy their keys. Neither does it copy the keys
-// of package presence, because the cluster may have given their locks and partitions to others.
+// An owned key is deleted when the lease of its owner, a running client, ends. In place of an expiry it has a mark: a
+// special time that names the owner. A whole restore and a standby copy the owners' records too, so such keys also end in
+// the new cluster. A restore of selected keys copies no owners, and therefore must skip their keys. It also skips the keys
+// of package presence, which stand for clients' locks and partitions, because the cluster may have given those to others.
 
-// ownedKeys finds the keys of a backup that belong to a running program, and their pages.
+// ownedKeys finds the keys of a backup that belong to a running client, and their pages (the parts of a large value).
 type ownedKeys struct {
 	backup *rebuild.Cluster
 	// lastKey is the key of the last page, and lastExpiry is its expiry.

@@ -16,7 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A record is named after the time of its cut. The name starts with logPrefix unless the record is a whole backup.
+// A record is the metadata file of a backup, or of one increment of a continuous archive. It is named after its cut, the
+// point in time that it represents. The name starts with logPrefix unless the record is a whole backup.
 const (
 	nameLayout  = "2006-01-02T15-04-05.000Z"
 	logPrefix   = "log-"

@@ -12,8 +12,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A cluster that a standby has replaced must not serve again. Its archive and its backups look for a successor at the
-// location, and freeze the cluster if they find one. Package internal/backup/standby has the commands that replace it.
+// A cluster that a standby has replaced must not serve again. Its archive and its backups look for a successor in the
+// ownership files of the location (the backups' directory or bucket). If they find one, they freeze the cluster: it then
+// refuses clients. Package internal/backup/standby has the commands that replace it.
 
 // freezeAs freezes all groups under a name, or renames their freeze; the name says why the cluster is frozen (see
 // protocol.Frozen). A group without a leader does not delay the others, and the config group need not answer.

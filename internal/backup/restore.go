@@ -42,8 +42,9 @@ type RebuiltCluster struct {
 	bytes int64
 }
 
-// Rebuild reconstructs a cluster's data as of a plan's cut. It takes about as much space in tempDir as the data has,
-// or twice as much if it is restored into a cluster with another hash.
+// Rebuild reconstructs a cluster's data as of a plan's cut, the point in time to restore. For each Raft group it installs
+// a state (a snapshot) and replays the log. It then settles (resolves) the transactions that were in progress. It takes
+// about as much space in tempDir as the data has, or twice as much if it is restored into a cluster with another hash.
 func Rebuild(ctx context.Context, repo *repository.Repository, name string, p *Plan, tempDir string, progress Progress) (*RebuiltCluster, error) {
 	c, err := rebuild.Open(tempDir, p.Cut)
 	if err != nil {

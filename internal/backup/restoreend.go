@@ -9,8 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// The group of shard 0 decides whether a restore is completed or abandoned. Both commands go
-// to that group first, and it accepts only the one that arrives first.
+// A restore keeps the cluster closed to clients until it is either completed (the step OPEN_SOON), or abandoned, which
+// deletes its keys. Both commands send their step, a CloseRequest, to the Raft group of shard 0 first. That group decides:
+// it accepts only the one that arrives first.
 
 // restoreToken is the only fencing token that a restore uses. If a step carries it, the group says in its response
 // whether it has the complete backup.

@@ -13,9 +13,10 @@ import (
 // lockRetryEvery is how often an archive tries to get the backup lock while another process holds it.
 const lockRetryEvery = 30 * time.Second
 
-// stateLock holds the repository's backup lock for an archive, from the moment it begins to copy a state until that state
-// is in a saved record. The lock lets the copy reuse existing pieces, and take any time. At other times the archive leaves
-// the lock to backups. A nil *stateLock does nothing, because the caller of Create holds the lock itself.
+// stateLock holds the repository's backup lock for an archive (a continuous backup) while it copies a state, the snapshot
+// of a Raft group, and until a saved record refers to that state. The lock lets the copy reuse pieces (chunks of data)
+// that are already stored, and take any time. At other times the archive leaves the lock to backups. A nil *stateLock does
+// nothing, because the caller of Create holds the lock itself.
 type stateLock struct {
 	repo *repository.Repository
 	// copies counts the copies of states that have begun.

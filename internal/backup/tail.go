@@ -20,7 +20,8 @@ const listAllAfter = 10 * time.Second
 // listAllEvery is how often all names are listed anyway, so that those of deleted records are forgotten.
 const listAllEvery = time.Hour
 
-// Tail finds the records that a cluster adds to a location. It usually lists only the names after the last record.
+// Tail finds the records (metadata files of backups and archive increments) that a cluster adds to a repository. A record
+// is named after its cut, its point in time. So Tail usually lists only the names after the last record.
 type Tail struct {
 	repo    *repository.Repository
 	cluster string

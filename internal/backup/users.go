@@ -19,10 +19,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// RecordedUsers describes the users of a cluster just after the cut of a record. Each record has its own, so that
-// deleting older records cannot lose the newest users, and a joined record has those of its last part. Releases up to
-// 0.7.0 would drop the field in a join, but an archive joins only the records that it has saved itself. If the newest
-// record lacks the field, the users are unknown.
+// RecordedUsers describes the users of a cluster just after the point in time of a record (a backup, or an increment of an
+// archive). Each record has its own, so that deleting older records cannot lose the newest users. A joined record, which
+// replaces several small ones, has those of the last. Releases up to 0.7.0 would drop the field in a join, but an archive
+// joins only the records that it has saved itself. If the newest record lacks the field, the users are unknown.
 type RecordedUsers struct {
 	// Unknown is true if the command was not allowed to list the users. No other field is set then.
 	Unknown bool `json:"unknown,omitempty"`

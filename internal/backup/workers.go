@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
-// The workers of client/partition keep the data of their partitions in memory. They do not see a key that is restored
-// while they run, and overwrite it.
+// Package client/partition divides a named set of partitions among application processes, called workers. They keep the
+// data of their partitions in memory. So they do not see a key that is restored while they run, and overwrite it.
 
 // refuseRunningWorkers returns an error if the restore would bring back data of a set whose workers are running. It writes
 // nothing.

@@ -13,7 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-// Archiver runs flotilla backup archive.
+// Archiver runs flotilla backup archive, a continuous backup of the Raft logs to a location (a directory or bucket). Each
+// increment is saved as a record, and ends at a point in time called its cut.
 type Archiver struct {
 	Cluster    *admin.Client
 	Nodes      backup.Cluster

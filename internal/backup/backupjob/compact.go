@@ -22,8 +22,8 @@ const compactEvery = time.Hour
 // makes reading them slower. Without a limit, a run that can never be joined would prevent all pruning.
 const joinTriesMax = 3
 
-// compactor joins the small records of an archive and deletes outdated ones. It runs in the background, because
-// deleting thousands of files is slow.
+// compactor merges (joins) the small records of an archive, each of which describes one increment of that continuous
+// backup, and deletes outdated ones. It runs in the background, because deleting thousands of files is slow.
 type compactor struct {
 	out       io.Writer
 	retention time.Duration

@@ -13,7 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// check refuses a backup that would do harm, before the location is locked or changes its owner.
+// check refuses a backup that would do harm, before the location (the backups' directory or bucket) is locked or changes
+// its owner. A location belongs to one cluster, and a take-over gives it to another.
 func (b *Creation) check(ctx context.Context) error {
 	s, err := b.Cluster.Status(ctx, false /* shards */)
 	takesOver := b.Options.TakeOver && !backup.IsOwner(ctx, b.nodes, b.Repository)

@@ -10,8 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/backup/repository"
 )
 
-// prune deletes the records and files that are not needed to restore a time within the retention period. The caller
-// must hold the location's lock.
+// prune deletes the records (metadata of backups and archive increments) and data files that are not needed to restore a
+// time within the retention period. The caller must hold the repository's lock.
 func prune(ctx context.Context, repo *repository.Repository, retention time.Duration) (deleted int, freed int64, err error) {
 	deleted, err = deleteOutdated(ctx, repo, retention)
 	if err != nil {

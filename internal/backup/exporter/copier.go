@@ -26,7 +26,8 @@ const (
 	largeEvery = time.Minute
 )
 
-// copier sends the keys of a replayed cluster to a server.
+// copier sends keys to the Redis server of an export. It reads them from the replayed cluster: a local copy of a cluster's
+// data, built from its archive (continuous backup).
 type copier struct {
 	replayed *backup.ReplayedCluster
 	server   *server

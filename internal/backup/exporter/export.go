@@ -19,7 +19,9 @@ const retryPause = time.Second
 // waitNoticeAfter is how long an export waits for the record that confirms the freeze before it tells the user.
 const waitNoticeAfter = 10 * time.Second
 
-// Export copies a cluster from its archive into a Redis server.
+// Export copies a cluster from its archive (continuous backup) into a Redis server. It applies each record, an increment
+// of the archive, to a local copy of the data, the replayed cluster, and sends the changed keys. It ends once the operator
+// has frozen the cluster (closed it to clients), and the server has all keys.
 type Export struct {
 	Repository *repository.Repository
 	Redis      remote.Server

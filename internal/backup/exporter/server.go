@@ -24,7 +24,8 @@ const (
 // payloadBytesDefault is the largest argument that Redis takes, unless it is configured otherwise.
 const payloadBytesDefault = 512 << 20
 
-// server is a Redis that is being filled.
+// server is a Redis that an export is filling. Each batch of commands also updates the mark: a key with the expected count
+// of writes, which reveals whether another client has written to the server.
 type server struct {
 	*remote.Conn
 	addr string

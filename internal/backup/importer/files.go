@@ -29,8 +29,9 @@ var (
 	errOtherRun = errors.New("the cluster has the keys of another run of flotilla import")
 )
 
-// FromFiles imports files, and opens the cluster. It leaves the cluster untouched if a file is damaged or incomplete, or
-// contains unsupported data.
+// FromFiles imports files. It checks them, closes the cluster (makes it read-only), writes the keys, and opens it again. A
+// checkpoint in the cluster, the position, tells it what an earlier run has stored. It leaves the cluster untouched if a
+// file is damaged or incomplete, or contains unsupported data.
 func (im *Import) FromFiles(ctx context.Context, files Files) (counts Counts, err error) {
 	// Reading the files may take long, so refuse the wrong cluster first. But continue if an earlier import has closed
 	// some of its groups: closeCluster will refuse the cluster too, and it reopens those groups.

@@ -11,7 +11,8 @@ import (
 // If a lagging replica is promoted, the source's history forks. The cluster has the last writes of the old master,
 // while the new master accepts different ones. The two cannot be merged, so the operator has to choose.
 
-// forkError means that a new master lacks writes that the cluster has.
+// forkError means that a new master lacks writes that the cluster has, according to the import's checkpoint (its
+// position).
 type forkError struct{ error }
 
 // missingBytes returns how many bytes of the old master's stream a promoted server lacks, up to the last write of a

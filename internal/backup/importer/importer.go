@@ -16,6 +16,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
+// An import copies a Redis data set into the cluster, and goes through these states in order:
+//
+//  1. Closed: the cluster is read-only for clients, and its clock is held back, which delays the expiry of keys. The import
+//     writes the data, and keeps a checkpoint for each Redis master, called a position, in a key of the cluster.
+//  2. Sealed: the first position says that the cluster has all writes.
+//  3. Complete: the Raft groups have recorded that too, so the import can no longer be abandoned (its keys deleted).
+//  4. Open: clients may write again. The import has finished.
+
 // Name is the name under which an import closes the cluster. It does not depend on the source, whose address may
 // change.
 const Name = "import"
@@ -239,8 +247,10 @@ type stuckError struct{ error }
 
 func stuckErrorf(format string, args ...any) error { return stuckError{fmt.Errorf(format, args...)} }
 
-// giveUp handles a failure after the cluster was closed, and returns the error for the operator. If the copy is
-// incomplete, giveUp clears and reopens the cluster. It returns errEnded if another command has finished the import.
+// giveUp handles a failure after the cluster was closed, and returns the error for the operator. If the import is already
+// sealed or complete, giveUp opens the cluster and returns errEnded. If this process leaves a partial or damaged copy,
+// giveUp deletes the keys and reopens the cluster, unless the source may have lost them. Otherwise the cluster stays
+// read-only.
 func (im *Import) giveUp(ctx context.Context, cause error) error {
 	if ctx.Err() != nil {
 		return errors.New("interrupted. " + retryAdvice)
@@ -280,7 +290,8 @@ func (im *Import) giveUp(ctx context.Context, cause error) error {
 	return fmt.Errorf("%w. %s", cause, retryAdvice)
 }
 
-// howEnded returns how another command has ended the import. It is called when groups turn out to be open.
+// howEnded is called when the cluster turns out to be open already. It returns errEnded if another command has finished
+// the import, and backup.ErrAbandoned if one has abandoned it.
 func (im *Import) howEnded(ctx context.Context, first position) error {
 	if first.RunID == im.positions.runID && first.isCopying() {
 		// This process wrote the position after the import had ended.

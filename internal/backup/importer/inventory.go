@@ -29,7 +29,8 @@ const (
 	rdbAdvice = "import an RDB file of the server instead"
 )
 
-// inventory checks all inputs of an import from files, and keeps what the import has to know about them.
+// inventory checks all inputs of an import from files, and keeps what the import has to know about them. An input is the
+// data of one Redis server: a base (an RDB snapshot), logs (AOF commands), or both.
 type inventory struct {
 	*problemList
 	inputs []*input

@@ -46,7 +46,8 @@ type cursor struct {
 	InTransaction bool `json:"torn,omitempty"`
 }
 
-// position is the value of a position key. It records how much of one master's data the cluster has.
+// position is an import's checkpoint, stored as JSON in a key of the cluster. It records how much of one Redis master's
+// data the cluster has: first a copy (a full dump of its keys), then its replication stream up to an offset.
 type position struct {
 	// RunID identifies the process that owns the position.
 	RunID string `json:"run"`

@@ -54,7 +54,8 @@ func describe(command, key []byte, database int) string {
 	return fmt.Sprintf("%q on %.200q in database %d", bytes.ToUpper(command[:min(len(command), 40)]), key, database)
 }
 
-// queue turns the bytes of a stream into transactions. It does no I/O of its own.
+// queue parses a Redis master's replication stream into steps, one for each command, and batches them into transactions
+// for the cluster. It does no I/O of its own.
 type queue struct {
 	// take reads the next bytes of the stream. See spool.take.
 	take func([]byte) (int, error)

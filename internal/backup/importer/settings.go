@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// Finish makes a master refuse all writes, even in scripts, by requiring more replicas than any master has.
+// Finish, the last step of a live import, makes each Redis master of the source refuse all writes, even in scripts. It
+// does so by requiring more replicas than any master has. This file calls that setting the refusal.
 //
 // That works with any nonzero value of lagSetting, so each Finish stores a random token in that setting. A Finish
 // relies on the refusal, or reverts it, only while the master still has the token of that Finish. Each cluster draws from

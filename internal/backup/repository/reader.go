@@ -19,7 +19,8 @@ type fetchResult struct {
 	err   error
 }
 
-// streamReader reads a stream, a few pieces ahead.
+// streamReader reads a stream: a sequence of backup bytes that is stored in chunks, called pieces, one in each file. It
+// prefetches a few pieces.
 type streamReader struct {
 	r      *Repository
 	ctx    context.Context

@@ -20,9 +20,9 @@ const sweepAfter = time.Hour
 // sweepConcurrency is how many files are read or removed at once.
 const sweepConcurrency = 8
 
-// Sweep removes unreferenced pieces and the leftovers of killed processes, and returns the number of bytes freed. It
-// takes the backup lock unless this Repository already holds it. After Sweep, streams reuse no pieces until the lock is
-// taken again.
+// Sweep collects garbage: the pieces (chunks of backup data) that no record (a backup's metadata) refers to, and the
+// leftovers of killed processes. It returns the number of bytes freed. It takes the backup lock unless this Repository
+// already holds it. After Sweep, new backup data reuses no stored pieces until the lock is taken again.
 func (r *Repository) Sweep(ctx context.Context) (freed int64, err error) {
 	l := r.heldLock(backupPurpose)
 	if l == nil {

@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// Stream refers to the pieces of a stored stream. It must be saved in a record, or Sweep removes the pieces.
+// Stream refers to a stored sequence of bytes, which is split into chunks called pieces, one in each file. It must be
+// saved in a record (a backup's metadata), or Sweep, the garbage collector, removes the pieces.
 type Stream struct {
 	Bytes int64 `json:"bytes"`
 	// Pieces has the paths of the pieces, in order.

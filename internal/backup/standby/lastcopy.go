@@ -28,8 +28,9 @@ type AbandonOptions struct {
 	AcceptLoss bool
 }
 
-// AbandonStandby is Abandon for a standby. If the standby has a full copy, it first requires evidence that the primary
-// or its archive still exists. AbandonOptions.AcceptLoss skips that check.
+// AbandonStandby deletes the keys of a standby cluster, and opens it to clients. If the standby has a full copy, it first
+// requires evidence that the primary or its archive (continuous backup) still exists. AbandonOptions.AcceptLoss skips that
+// check.
 func AbandonStandby(ctx context.Context, name string, cluster backup.Cluster, o AbandonOptions) error {
 	state, _, err := readStandby(ctx, cluster)
 	if err != nil {

@@ -14,6 +14,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
+// A standby cluster copies its primary through the primary's archive, a continuous backup at a location (a directory or
+// bucket). The follower is the process that applies it. This file has the take-over, the standby's promotion, for the case
+// that the archive is lost too.
+
 // meansArchiveLost reports whether an error may mean that the archive no longer exists.
 func meansArchiveLost(err error) bool {
 	return errors.Is(err, backup.ErrNoArchive) || errors.Is(err, backup.ErrNoLocation) || repository.IsUnreachable(err)

@@ -8,8 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/backup/repository"
 )
 
-// relocation is a follower's search for a location that was lost and started anew under the same name. An open repository
-// may never see that: it has the old directory, and the keys that were derived for the old location.
+// relocation lets a follower, the process that feeds a standby from an archive, notice that the archive's location (its
+// directory or bucket) was lost and started anew under the same name. An open repository may never see that: it has the
+// old directory, and the old encryption keys. A cut is the point in time that the standby has reached.
 type relocation struct {
 	// cut is the standby's cut when it last advanced, and quietSince is the time of that or of the last search.
 	cut        int64

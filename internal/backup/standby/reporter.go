@@ -13,7 +13,9 @@ import (
 // reportEvery is the maximum interval between a follower's reports to the standby.
 const reportEvery = time.Second
 
-// reporter reports a follower's progress to the standby. The reports also serve as heartbeats.
+// reporter tells a standby cluster how far its follower, the process that feeds it from the primary's archive, has come.
+// Progress is a cut: the point in time of a record (an increment) of the archive. The reports also serve as heartbeats,
+// and let the standby's clock advance, which is held back so that no key expires early.
 type reporter struct {
 	// source is the location of the archive.
 	source string

@@ -14,8 +14,9 @@ import (
 // clockAtStart is the time (unix ms) at which a standby holds its clock until it has a complete copy.
 const clockAtStart = 1
 
-// standbyState combines the closed states of a standby's groups. The fields source, cut, rewriting and finishing are
-// empty if a release before 0.5.0 has stored the closed states.
+// standbyState combines the closed states of a standby's Raft groups. Each says why its group refuses clients, and how far
+// the follower, the process that copies from the primary's archive, has come. The fields source, cut, rewriting and
+// finishing are empty if a release before 0.5.0 has stored the closed states.
 type standbyState struct {
 	// primary is the cluster that the standby follows, or "" if it is not a standby.
 	primary string

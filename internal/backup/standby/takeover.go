@@ -16,6 +16,11 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
+// A take-over promotes a standby cluster. The follower is the process that feeds the standby from the primary's archive, a
+// series of increments (records) at a location (a directory or bucket). Unless the operator accepts a loss, the take-over
+// waits for a record that shows the primary frozen (refusing clients). It claims the location, which makes the standby its
+// owner. The follower then writes the last changes, and opens the standby to clients.
+
 // freezeTimeout is how long a take-over waits for the archive to show that the primary is frozen.
 const freezeTimeout = 30 * time.Second
 

@@ -13,7 +13,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A standby opens only with the primary's rights, unless the operator has chosen to leave them out.
+// A standby opens to clients only with the primary's users and rights, unless the operator has chosen to leave them out.
+// Two processes share the work: the take-over, which promotes the standby, and the follower, which feeds it from the
+// archive. The take-over signals the follower with a claim: it makes the standby the owner of the archive's location.
 //
 //  1. The take-over refuses at once if it could not install them.
 //  2. Just before it claims the location, it adds the users. Whoever can write to a location without encryption can forge

@@ -15,7 +15,8 @@ const (
 	usualPeriod = 12 * time.Hour
 )
 
-// history holds the round trips to one peer, in microseconds.
+// history holds the round trips to one peer, in microseconds: the shortest and the longest of each second. The base is the
+// median of the shortest ones, and the peak is the median of the longest ones.
 type history struct {
 	// seconds is a ring, in which latest is the index of the newest element.
 	seconds [windowSeconds]second

@@ -16,7 +16,8 @@ import (
 // different revisions soon advance together, and the history is read a few times instead of once per watcher. A stream
 // that is busy sending submits no lookup, so a slow client delays no other.
 
-// lookup asks for the next piece of the history.
+// lookup asks for the next piece (a range of revisions) of an etcd's stored history. Watchers need one if they are behind
+// the feed, this node's cache of the latest events.
 type lookup struct {
 	// watchers may be accessed only by the stream that owns them.
 	watchers []*watcher

@@ -1,8 +1,9 @@
 package store
 
-// An etcd with Settings.KeepRevisions compacts itself. A write plans the compaction, and a later write or a sweep makes
-// it, so an idle etcd needs no timer. The delay lets a client finish a read, and start a watch at its revision. If the
-// etcd runs short of space, there is no delay, because a refused write does more harm than a repeated read.
+// An etcd with Settings.KeepRevisions compacts itself. A write plans the compaction. A later write or a sweep (the
+// background deletion of old history) carries it out, so an idle etcd needs no timer. The delay lets a client finish a
+// read, and start a watch at its revision. If the etcd runs short of space, there is no delay, because a refused write
+// does more harm than a repeated read.
 
 const (
 	// compactAfterMs is how long a revision can still be read after it has become too old.

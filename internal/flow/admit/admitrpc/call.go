@@ -42,8 +42,8 @@ type Call struct {
 	ended            bool
 }
 
-// grant is the memory of a request. It is either a part of the connection's allowance, or a
-// reservation.
+// grant is the memory of a request. It is either a part of the connection's allowance, a small amount that needs no
+// permission, or a reservation from the node's memory budget, for which a call may have to wait.
 type grant struct {
 	allowance   int
 	reservation *admit.Reservation
