@@ -1,6 +1,7 @@
 package raft
 
-// delivery tracks the committed entries that have been handed out to the driver for applying.
+// delivery tracks the committed entries that have been handed out for applying: returned in a Ready to the driver, the
+// caller that does the replica's I/O.
 type delivery struct {
 	// handedOut is the last index that has been handed out, or that the state machine already contained.
 	handedOut Index

@@ -2,8 +2,9 @@ package raft
 
 import "slices"
 
-// durability tracks the writes in progress and holds back messages that must not
-// leave before those writes are durable.
+// durability tracks the writes in progress and holds back messages that must not leave before those writes are durable. A
+// write is first handed out, that is, returned in a Ready to the driver (the caller that does the I/O). The driver stores it
+// and then calls Persisted.
 type durability struct {
 	// lastSeq is the sequence number of the last write handed out to the driver.
 	lastSeq uint64

@@ -10,7 +10,9 @@ import (
 
 // This file runs the two-phase commit of a transaction on several Raft groups, its parties. The router sends a Prepare to
 // each participant, which locks its keys, and then a Decide to the remaining group, the home, which commits or aborts. A
-// Resolve unlocks a participant's keys. Each of these requests is a step.
+// Resolve unlocks a participant's keys. Each of these requests is a step. A part is the share of the transaction in one
+// shard. Each party has a sequence number that makes its retries idempotent; once the group has closed that number, no
+// request with it can take effect.
 
 const (
 	// keepAliveEvery is how often a slow transaction repeats its Prepares. A participant that receives nothing for

@@ -101,7 +101,8 @@ func (f *failover) overdueCalls(now time.Time) (overdue []*Call) {
 	return overdue
 }
 
-// checkOverdueCall takes the next step for a call: it probes the node, asks for the leader, or goes there.
+// checkOverdueCall takes the next step for a call. A node that sends nothing is first overdue (it gets a probe), then silent
+// (other members are asked who leads, and the call goes there), and then lost (even calls that need no leader leave).
 func (f *failover) checkOverdueCall(now time.Time, c *Call) {
 	l := c.attempt.link
 	if l.silence.suspect(now) && l.state == linkUp {

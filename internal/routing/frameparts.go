@@ -10,8 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 )
 
-// A frame is an internal call that combines other calls, its parts. The parts share the frame's number and attempts,
-// but each has its own deadline and outcome.
+// A frame is one request that batches small calls for the same group, its parts. This file builds it and splits its
+// response. A part has one or more commands, and is preframed if its caller has encoded them. The parts share the frame's
+// sequence number and retries, but each has its own deadline and outcome.
 
 // frameState holds the fields that a call needs only if it is a frame.
 type frameState struct {
@@ -216,7 +217,8 @@ func (r *Router) refusedInFrame(now time.Time, c *Call) {
 	r.start(now, c)
 }
 
-// writeID identifies the write of a call. It is zero if neither the call nor its carrier has a number.
+// writeID identifies the write of a call. It is zero if neither the call nor its carrier (the frame or merged transaction
+// that contains it) has a sequence number.
 func (c *Call) writeID() WriteID {
 	switch f := c.carrier(); {
 	case f == nil && c.numbered:

@@ -9,14 +9,16 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 )
 
-// If many transactions wait for a key of a participant, that group offers to be their home, which needs no lock. The
-// router takes one offer for each call, and for one attempt. If that fails, the call queues again and keeps its place,
-// so it cannot starve.
+// In a two-phase commit, each participant group locks its keys on a Prepare request, and one group, the home, then commits
+// without locks. If many transactions wait for a key of a participant, that group offers to be their home. The router takes
+// one offer for each call, and for one attempt. If that fails, the call queues again and keeps its place, so it cannot
+// starve.
 //
-// If they also share keys of other groups, the group offers a batch instead. The router passes that on to its caller.
+// If they also share keys of other groups, the group offers a batch instead: it asks for the transactions as Redis commands,
+// to run them together. The router passes that on to its caller.
 
-// inviteOffer adds to a Prepare what its group needs to make an offer. The steps of a batch take none, because
-// their home is the group that runs it. Large transactions take none, because they would be sent once more.
+// inviteOffer adds to a Prepare what its group needs to make an offer. The requests of a batch take no offer, because their
+// home is the group that runs it. Large transactions take none, because they would be sent once more.
 func (p *party) inviteOffer(prepare *flotillav1.Txn) {
 	if t := p.txn; prepare.Wait && !prepare.Runs && prepare.Ticket == 0 && t.call.Bytes <= limits.MergedBytesMax {
 		prepare.TakesOffer = !t.hasHadOffer

@@ -9,9 +9,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A read of several shards returns a consistent snapshot without a log entry or a lock. First each group reads its
-// keys. When all have responded, each is asked whether any of its keys has changed since. If none has, all values were
-// current when the last fetch ended. The first attempt may fetch stale values; see stalefetch.go.
+// A read of several shards returns a consistent snapshot without a log entry or a lock. First each group reads its keys.
+// When all have responded, each is asked whether any of its keys has changed since. If none has, all values were current
+// when the last fetch ended. The first attempt may fetch possibly old values from a replica (a stale fetch), because the
+// check catches them. A party is a group that is read, and a part is the request's share of one shard.
 //
 // Under constant writes this may never succeed, so after readAttemptsMax failed attempts the read locks the keys. If
 // the values are too large for a locking transaction, the read is retried until the deadline.
@@ -42,7 +43,8 @@ type readProgress struct {
 	withheldBytes int
 }
 
-// startRead starts the first phase, in which all groups read their keys. Stale reads have no second phase.
+// startRead starts the first phase, in which all groups read their keys. If the caller has asked for a stale read
+// (methodStale), there is no second phase.
 func (r *Router) startRead(now time.Time, t *transaction) {
 	q := t.call.Request
 	isFirstAttempt := t.reads.results == nil
@@ -96,7 +98,9 @@ func (s *readProgress) requestParts(parts []*part) []*flotillav1.TxnPart {
 // steps, including the checks for changed keys, must go to leaders.
 func (t *transaction) fetchesValues() bool { return t.method != methodCommit && !t.reads.checking }
 
-// handleReadResponse continues a read after an answer.
+// handleReadResponse records one group's response. After the last one, it ends the read, starts the check phase, or starts
+// again because keys have changed. A bundle is one transaction into which the reads of several callers (its members) are
+// merged.
 func (r *Router) handleReadResponse(now time.Time, c *Call, p *flotillav1.Response) {
 	t := c.party.txn
 	s := &t.reads

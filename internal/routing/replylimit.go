@@ -48,7 +48,7 @@ func (r *Router) endWithNeedBytes(now time.Time, c *Call, neededBytes int) {
 	r.finish(now, c, &flotillav1.Response{Code: flotillav1.Code_BUSY, NeedBytes: uint64(neededBytes)}, nil)
 }
 
-// commonOwner returns the owner of all calls in a frame or bundle, or zero if they have several.
+// commonOwner returns the owner (the client connection) of all calls that share one request, or zero if they have several.
 func commonOwner(parts []*Call) (owner uint64) {
 	for i, part := range parts {
 		if i > 0 && part.Request.GetOwner() != owner {

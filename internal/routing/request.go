@@ -47,9 +47,9 @@ func hasRedisCommands(q *flotillav1.Request) bool {
 // homeShard returns the shard in which a request with Redis commands gets its sequence number and runs. Among the
 // groups that own the keys, it picks the one with the highest ID, whose leader commits the changes in all groups.
 //
-// There are two exceptions. If commands with the same first key were recently redirected to a group with an even higher
-// ID, a write across groups goes there. And a script that is tried as a read goes to the group of its first key, which it
-// is most likely to need first.
+// There are two exceptions. If commands with the same first key were recently redirected to a group with an even higher ID,
+// a write across groups goes there. And a script that is first tried as a read (a trial) goes to the group of its first key,
+// which it is most likely to need first.
 //
 // spansGroups is true if the keys are in several groups. ok is false if the shard does not exist.
 func (r *Router) homeShard(now time.Time, q *flotillav1.Request) (home shardmap.ShardID, spansGroups, ok bool) {

@@ -42,7 +42,8 @@ func (r *Router) Response(now time.Time, p *flotillav1.Response) {
 }
 
 // interpret returns the cause from which ruleFor decides what follows a response: its code, unless a flag is more specific.
-// If the response proves that no attempt of the call can take effect, interpret records that in the call.
+// If the response proves that no attempt of the call can take effect, interpret records that in the call. That is so if the
+// group has closed the write's sequence number, and so refuses any request with it.
 func (c *Call) interpret(p *flotillav1.Response) Cause {
 	switch {
 	case p.GetUndone():

@@ -71,7 +71,10 @@ type history struct {
 	delayed bool
 }
 
-// handleFailure decides what follows a failed attempt.
+// handleFailure decides what follows a failed attempt: the call ends, is redirected at once, or is retried after a backoff.
+// A write keeps its sequence number, which makes retries idempotent, unless its session has expired (renumber) or another
+// shard must run it (rehome). Two kinds of calls may end early: a step (one request of a transaction), whose transaction
+// then decides, and a frame (a batch of small calls), which is dissolved into single calls.
 func (r *Router) handleFailure(now time.Time, c *Call, cause Cause, d detail) {
 	c.attempt.link.countFailure(cause)
 	c.history.hasFailed = true

@@ -89,7 +89,10 @@ type Delivery struct {
 	Failure  *Failure
 }
 
-// Router routes calls. See the package documentation.
+// Router sends each call (a client's request) to the group that owns its shard, and retries it until its deadline. It does
+// no I/O: its owner, the driver, passes events in and carries out the Output. A call passes through Submit, admit, start
+// (for each attempt) and finish. On the way it may wait in a lane (a queue that keeps one caller's calls in order), and may
+// join a frame (a batch of small calls) or a bundle (merged transactions).
 type Router struct {
 	options  Options
 	routes   routes
@@ -258,7 +261,7 @@ func (r *Router) begin(now time.Time, c *Call) {
 	r.start(now, c)
 }
 
-// start makes an attempt. A write gets its number first, unless it has one.
+// start makes an attempt. A write first gets a sequence number, which makes its retries idempotent.
 func (r *Router) start(now time.Time, c *Call) {
 	if c.txn != nil {
 		if isNew := c.txn.parts == nil; !isNew || !r.bundler.add(now, c) {

@@ -8,16 +8,17 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 )
 
-// A stale fetch is a stale read in the first phase of a read of several groups. It saves the read index, and is still
-// linearizable: the leader's check passes only if no key has changed since the state that was fetched, however old that
-// is. Nothing is checked about a refusal or a size, so neither reaches the caller. See design decision 95.
+// A read of several groups (its parties) has two phases: it fetches the values, and then each leader checks that they have
+// not changed. A stale fetch takes the values from a replica that may lag. It saves the read index, and is still
+// linearizable: the leader's check passes only if no key has changed since the state that was fetched, however old that is.
+// The check does not cover a refusal or a "too large" response, so the router repeats such a fetch. See design decision 95.
 
 const (
 	// fetchStalenessMax bounds the age of a stale fetch. A replica whose last read index is older asks for a new one.
 	// The bound keeps out replicas that a recovery has left behind: they may have write counts that the group has lost.
 	fetchStalenessMax = 2 * time.Second
-	// freshFetchesAfterMiss is how many fetches of a group are not stale after one was wasted. A wasted fetch costs a
-	// whole attempt, so this bounds the loss to about 3 % if keys keep changing.
+	// freshFetchesAfterMiss is how many fetches of a group are not stale after one was wasted, for example on outdated
+	// values. A wasted fetch costs a whole attempt, so this bounds the loss to about 3 % if keys keep changing.
 	freshFetchesAfterMiss = 32
 )
 

@@ -15,7 +15,9 @@ import (
 
 // transaction coordinates a call whose keys are in several shards, in one or more attempts. The call is split into one part
 // for each shard. Each attempt assigns the parts to groups (parties) by the newest routes, and takes new sequence numbers.
-// It then sends steps: the router's own requests to these groups, such as a Prepare or a Decide.
+// It then sends steps: the router's own requests to these groups, such as a Prepare or a Decide. In a two-phase commit, a
+// Prepare locks the keys of a participant, and the Decide commits at the last party, the home. A bundle is a transaction
+// into which those of several callers, its members, are merged.
 type transaction struct {
 	call *Call
 	// parts is sorted by shard. It is nil before the first attempt.

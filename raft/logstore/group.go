@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// group is the in-memory state of one replica's log. Only the writer modifies it,
-// in the order of the log. Readers take the lock.
+// group is the in-memory index of one replica's log, whose entries are in files (segments) that all replicas share. Only the
+// writer goroutine modifies it, in the order of the log. Readers take the lock.
 type group struct {
 	id raft.ReplicaKey
 	// stale is true while Open replays a checkpoint that has not yet listed this replica.

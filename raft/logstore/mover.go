@@ -29,8 +29,7 @@ type moveItem struct {
 	first raft.Index
 }
 
-// encode adds copies of some entries of the oldest segment to the frame that
-// the writer builds in turn t.
+// encode adds copies of some entries of the oldest segment to the writer's current batch of writes (the turn t).
 func (m *mover) encode(s *Store, t *turn) {
 	if s.files.used[0].damaged.Load() {
 		return // The segment may have unreadable entries, which only Store.rescue can handle.

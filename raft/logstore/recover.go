@@ -10,8 +10,8 @@ import (
 
 // recover is the crash recovery of Open. It makes the log durable, replays it, and checks it against two side files:
 // evidence says how far the log was synced, and votes has a second copy of terms and votes. If the log has lost synced
-// frames (it is cut), recover restores the votes. Then it opens the side files for writing and starts a new segment. It
-// runs before the store's goroutines start.
+// frames (numbered batches of records), it is cut, and recover restores the votes. Then it opens the side files for writing
+// and starts a new log file (segment). It runs before the store's goroutines start.
 func (s *Store) recover() error {
 	side, err := s.readSideFiles()
 	if err != nil {
@@ -98,9 +98,9 @@ func (side sideFiles) cutReason(seq uint64) string {
 	return ""
 }
 
-// recoverCut handles a log that has lost its end. It marks every replica as suspect, and gives it the latest term and
-// vote from either the log or the votes file. If the votes file is damaged too, it marks the store as lost (see
-// Store.Lost).
+// recoverCut handles a log that has lost its end. It marks every replica as suspect (it may lack entries that it has
+// acknowledged), and gives it the latest term and vote from either the log or the votes file. If the votes file is damaged
+// too, it marks the store as lost (see Store.Lost).
 func (s *Store) recoverCut(side sideFiles, reason string) error {
 	s.log.Error("the log was cut: all replicas are suspect", "reason", reason, "replicas", len(s.groups))
 	if !s.hasIdentity {

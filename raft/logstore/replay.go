@@ -11,8 +11,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// replayAll rebuilds the in-memory state from the log. The log ends at the first
-// missing or damaged frame. The side files (evidence and votes) show whether the log should have been longer.
+// replayAll rebuilds the in-memory state from the log. The log is a chain of files (segments) of numbered frames. A frame is
+// one checksummed write of records, and a run is a record of consecutive entries. The log ends at the first missing or
+// damaged frame. Two side files, evidence and votes, record how far it was synced, and so show whether it should have been
+// longer.
 func (s *Store) replayAll(side sideFiles) error {
 	for i, seg := range s.files.used {
 		lastFrame := uint64(math.MaxUint64)

@@ -210,8 +210,8 @@ func (s *Store) setSuspect(g *group, suspect bool) {
 // controlBytes is the size with which a metadata change counts towards the limits of the queue and the frame.
 const controlBytes = 1 << 10
 
-// change runs the function control in the writer's next turn and waits until the turn is
-// durable. If control returns an error, it has changed nothing.
+// change runs the function control on the writer's goroutine, as part of its next batch of writes (a turn), and waits until
+// that is durable. If control returns an error, it has changed nothing.
 func (s *Store) change(control func(*turn) error) error {
 	return s.changeWithin(context.Background(), control)
 }

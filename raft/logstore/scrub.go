@@ -14,8 +14,10 @@ import (
 // FlushState makes the state machine of a replica durable, and returns the index through which it has applied the log.
 type FlushState func(context.Context, raft.ReplicaKey) (raft.Index, error)
 
-// Files lists the files that the next Open will read, so that they can be checked for damage. A check repairs what it
-// can; see "Damage" in the package documentation. It calls the function flush if it has to compact a log.
+// Files lists the files that the next Open will read, so that they can be checked for damage. They are the format file, the
+// log's files (segments), and two side files: votes, a second copy of terms and votes, and evidence, which says how far the
+// log was synced. A check rewrites a damaged side file. It rescues a damaged segment: it copies the needed entries out and
+// deletes the file. It calls the function flush if it has to compact a log for that.
 func (s *Store) Files(ctx context.Context, flush FlushState) ([]filecheck.File, error) {
 	files := []filecheck.File{
 		filecheck.FormatFile(s.claim, s.options.FS, s.options.Dir),

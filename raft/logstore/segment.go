@@ -35,8 +35,8 @@ const (
 	zeroChunkBytes = 1 << 20
 )
 
-// segment is one file of the log. The file has its full size before it is used,
-// so that a sync only writes data and no metadata.
+// segment is one file of the log: a header, followed by frames, which are numbered and checksummed batches of records. The
+// file has its full size before it is used, so that a sync only writes data and no metadata.
 type segment struct {
 	header segmentHeader
 	name   string

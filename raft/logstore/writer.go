@@ -9,7 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// turn is one iteration of the writer, which writes a batch of queued requests as one frame.
+// turn is one iteration of the writer, which appends a batch of queued requests to the current log file (the active segment)
+// as one frame: a numbered, checksummed batch of records. A turn may also move runs (records of consecutive entries) out of
+// old segments (the mover) or a damaged one (a rescue), so that those files become free.
 type turn struct {
 	seq uint64
 	// frameOffset is the offset of the frame in the active segment.

@@ -16,9 +16,10 @@ func (s *ReplicaSpec) isEssential(keys statestore.KeyRange) bool {
 	return s.Dispensable == nil || !s.Dispensable(keys)
 }
 
-// beginAcceptingDamage schedules acceptDamage as the next repair attempt of a damaged replica. Once unreadable records
-// have been deleted, replaying the log would no longer reproduce the state. So this method also compacts away the first
-// log entry, which forces new members to start from a snapshot.
+// beginAcceptingDamage schedules acceptDamage as the next repair attempt of a damaged replica. It is called in a recovery,
+// which restarts a group that has lost its majority from this replica alone, the survivor. Once unreadable records have been
+// deleted, replaying the log would no longer reproduce the state. So this method also compacts away the first log entry,
+// which forces new members to start from a snapshot.
 func (r *replica) beginAcceptingDamage() {
 	h := r.worker.h
 	if !r.state.Damaged() || h.opts.Go == nil || slices.ContainsFunc(r.state.Unreadable(), r.spec.isEssential) {
@@ -48,9 +49,9 @@ func (r *replica) acceptDamage(lastIndex raft.Index) error {
 	return r.applyAgain(index)
 }
 
-// checkRecoveryIsApplied returns raft.ErrMembershipPending while the survivor of a recovery has not applied the entries
-// from before it. A new member must not get a snapshot from among them: they may follow a loss of records, although
-// they were proposed for a state without it.
+// checkRecoveryIsApplied returns raft.ErrMembershipPending while the survivor of a recovery has not applied the entries from
+// before it. Until then, a new member must not get a snapshot: those entries were proposed for the complete state, and the
+// survivor may have lost records since.
 func checkRecoveryIsApplied(current raft.Membership, state *statestore.Replica) error {
 	if current.Survivor == 0 || len(current.All()) > 1 {
 		return nil

@@ -7,8 +7,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// applyQueue holds the entries that a replica has to apply. They are committed and durable. The
-// core limits their size (Limits.UnappliedBytes). At most one applier works on a replica at a time.
+// applyQueue holds the entries that a replica has to apply. They are committed and durable. The core limits their size
+// (Limits.UnappliedBytes). At most one applier (a goroutine of a pool) works on a replica at a time. Applying stops for four
+// reasons: a pause, while another goroutine changes the state; a halt, after damaged data; a hold, at a log index that a
+// repair has chosen; and close, which is final.
 type applyQueue struct {
 	// mu guards the fields below.
 	mu sync.Mutex

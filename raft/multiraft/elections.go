@@ -26,7 +26,8 @@ const campaignPauseMax = 4 * time.Second
 // group is alive.
 const noQuorumSlowdown = 8
 
-// candidacy decides when a replica without a leader stands for election. Only the worker uses it.
+// candidacy decides when a replica without a leader stands for election. Only the worker uses it: the goroutine that runs
+// the replica's Raft logic (the core).
 type candidacy struct {
 	h    *Host
 	core *raft.Raft

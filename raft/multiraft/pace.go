@@ -20,7 +20,7 @@ const (
 	// least pacedPieceBytesMin. A replica that took much longer than the others would not count as checked.
 	pacedPiecesPerSecond = 4
 	pacedPieceBytesMin   = 1 << 20
-	// piecePausesMax is the time after which the read of a piece no longer pauses.
+	// piecePausesMax is the time after which the read of a piece (one key range of a comparison) no longer pauses.
 	piecePausesMax = time.Second
 
 	// safeVoters is the number of voters with which a group survives the loss of a node.

@@ -21,8 +21,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file recovers the config group offline, after it has permanently lost its majority. Recover prepares the one node
-// that keeps its replica, Follow prepares the other nodes, and the first node calls Complete at its next start.
+// This file recovers the config group (the Raft group that stores the shard map) offline, after it has permanently lost its
+// majority. Recover prepares the one node that keeps its replica, Follow prepares the other nodes, and the first node calls
+// Complete at its next start.
 
 // Remains describes what is left of the config group in a stopped node's data dir. node.Remains explains the exported
 // fields.

@@ -22,8 +22,9 @@ const (
 
 func (r *Relay) probeAfter() time.Duration { return probeDelay + r.options.Pings.Lateness() }
 
-// directConn is a direct connection to a node. It detects half-open connections, on which requests would hang for a
-// long time. If a response is overdue, it starts pings to the node, and closes itself if they fail.
+// directConn is a direct connection to a node. It detects half-open connections, on which requests would hang for a long
+// time. If a response is overdue, it starts pings to the node, and closes itself if they fail. Its owner is whoever has
+// dialed it through a Route, such as a gRPC client.
 type directConn struct {
 	net.Conn
 	route *Route

@@ -41,7 +41,8 @@ func (l *Lane) SetSerial() {
 	l.routed.SetSerial()
 }
 
-// Submit starts a request, and calls done with its result.
+// Submit starts a request, and calls done with its result. A read goes straight to the replica only if the caller orders its
+// own requests, and no earlier write with an unknown outcome can still take effect in its shards (they are settled).
 func (l *Lane) Submit(request *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	replica, shard, commands := l.replicas.find(request.Frame)
 	if replica != nil && commands > 1 {

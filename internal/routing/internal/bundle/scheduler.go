@@ -27,8 +27,9 @@ const (
 )
 
 // Scheduler merges similar transactions of a client (a class) into one transaction (a bundle), to save requests and lock
-// waits. While one bundle of a class is in flight, the next one fills. M identifies a call. The methods that return a
-// bundle return nil, or a bundle that the caller must send now and pass to End later.
+// waits. The calls in a bundle are its members; any other call goes alone. While one bundle of a class is in flight, the
+// next one fills. A bundle is open, then sealed and sent, then disbanded, and then ended. M identifies a call. The methods
+// that return a bundle return nil, or a bundle that the caller must send now and pass to End later.
 type Scheduler[M any] struct {
 	// CallsMin is how many calls of a class must be in progress before they share bundles, the next one included.
 	// For writes, it is how many must use a key.

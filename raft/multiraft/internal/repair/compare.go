@@ -9,7 +9,9 @@ import (
 )
 
 // Finding says whether a replica has the same data as the others. This file decides that from the digests that a group's
-// replicas have computed for one key range at the same log index. multiraft.Finding describes the values.
+// replicas have computed for one key range at the same log index (a checkpoint). A replica is unconfirmed if it has copied
+// records that no third replica could check, so that its agreement may prove nothing. multiraft.Finding describes the
+// values.
 type Finding uint8
 
 // The findings of a comparison.

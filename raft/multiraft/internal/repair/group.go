@@ -6,7 +6,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Group is what a leader knows about the members of its group.
+// Group is what a leader knows about the members of its group. Its methods tell whether the leader can compare its data with
+// another replica before it sends a snapshot, and whether a voter may be removed. A replica is Whole (undamaged), Unreadable
+// (damaged, but applying entries) or Halted (applying nothing).
 type Group struct {
 	// Status is the status of the leader's core, and Damage is the leader's own damage.
 	Status raft.Status
@@ -29,7 +31,8 @@ func (g Group) wantsSnapshot(id raft.ReplicaID) bool {
 	})
 }
 
-// hasWitness reports whether another replica may reach a checkpoint. A voter counts even if its node is down.
+// hasWitness reports whether another replica may reach a checkpoint, the log entry at which replicas compare their data. A
+// voter counts even if its node is down.
 func (g Group) hasWitness() bool {
 	return slices.ContainsFunc(g.Status.Progress, func(p raft.ProgressStatus) bool {
 		canApply := p.State != raft.Snapshot && p.Damage != raft.Halted

@@ -10,7 +10,9 @@ import (
 )
 
 // A patch repairs a replica by copying its unreadable key ranges from other replicas, in bounded pieces. This file decides
-// which replica supplies a piece, and whether a further replica, a witness, has confirmed it.
+// which replica supplies a piece, and whether a further replica, a witness, has confirmed it. A source is another replica as
+// read at one log index. It is absent if it has not answered but may do so later, and unconfirmed if it has itself copied
+// records without a witness.
 
 // Reasons why a patch fails.
 var (

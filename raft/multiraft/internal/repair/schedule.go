@@ -73,7 +73,9 @@ func (s State) canPatch() bool {
 }
 
 // Schedule decides when a damaged replica tries a patch, which fetches only its unreadable key ranges from other replicas,
-// and when it accepts a whole snapshot instead. The zero value is the schedule of an undamaged replica.
+// and when it accepts a whole snapshot instead. A damaged replica keeps applying entries until one needs the damaged data;
+// then it is halted. It also holds entries back while it expects a snapshot. The zero value is the schedule of an undamaged
+// replica.
 type Schedule struct {
 	// since is when the replica learned of its damage.
 	since time.Time

@@ -9,9 +9,11 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// If the leader had a wrong record with a valid checksum, a snapshot would copy it to a second replica, and the two
-// would outvote the third. So before it sends a snapshot, the leader compares its whole state with other replicas,
-// which are called witnesses. The comparison proceeds in steps of one key range each.
+// If the leader had a wrong record with a valid checksum, a snapshot would copy it to a second replica, and the two would
+// outvote the third. So before it sends a snapshot, the leader compares its whole state with other replicas, which are
+// called witnesses. The comparison proceeds in steps of one key range each, at a log entry called a checkpoint. A range is
+// disputed if replicas differ and no majority agrees. If no witness confirms the state, the snapshot may still be sent, but
+// the replicas are then marked as unconfirmed: their agreement no longer counts as proof.
 
 const (
 	// witnessTTL is how long a comparison stays valid after its last use. It is reused because a snapshot often takes
