@@ -7,7 +7,6 @@ import (
 	"sync"
 	"syscall"
 	"time"
-
 )
 
 // Plug wraps the network of a node that shares its process with others, as in flotilla dev. Pulling it breaks all
