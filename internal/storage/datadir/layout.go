@@ -79,9 +79,9 @@ const namesShownMax = 5
 // also refuses a new directory whose volume is not mounted. It changes nothing, and must be called before anything is
 // written there.
 //
-// A new directory may hold other files, but none with a name of the layout. The directories of the stores may exist if
-// they are empty, so that they can be mount points. The log is claimed before anything else is created, so a directory
-// no longer counts as new after a crash during the first start.
+// A new directory may hold other files, but none with a name of the layout. The directories of the stores may exist if they
+// are empty, so that they can be mount points. The log is claimed (it gets its LOCK and FORMAT files) before anything else
+// is created, so a directory no longer counts as new after a crash during the first start.
 func (l Layout) Check(fs vfs.FS, dir string) error {
 	found, err := l.inventory(fs, dir)
 	if err != nil {

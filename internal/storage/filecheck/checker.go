@@ -83,7 +83,8 @@ type Options struct {
 	Pacer *pace.Pacer
 }
 
-// Checker checks the files of a node. Its methods are safe for concurrent use.
+// Checker scrubs the files of a node: it reads them to find damage, in the background or on demand. Its methods are safe for
+// concurrent use.
 type Checker struct {
 	options Options
 	period  atomic.Int64

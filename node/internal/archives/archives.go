@@ -93,8 +93,8 @@ func (k logKeeper) KeepLog(q *flotillav1.KeepLogRequest) error {
 	return k.archives.save(k.archives.list)
 }
 
-// update records a report of an archive. It returns true if the caller must persist the
-// list of archives.
+// update records a report of an archive: Heard is the time of its last report, and Stored is when its cut last advanced. It
+// returns true if the caller must persist the list of archives.
 func (a *Tracker) update(q *flotillav1.KeepLogRequest, now time.Time) (mustSave bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

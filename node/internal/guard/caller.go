@@ -104,7 +104,8 @@ func (c *caller) identity() *identity {
 	return id
 }
 
-// identify fills in the identity of a caller without a login.
+// identify fills in the identity of a caller without a login (a name and a password). Its user is that of its certificate,
+// or "default" if it has none. An unknown certificate may do everything until an operator has rights enforced.
 func (c *caller) identify(id *identity) {
 	t := id.users
 	id.isNode = c.isNode(id.shardMap, t)

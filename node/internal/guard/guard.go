@@ -149,7 +149,8 @@ func (g *Guard) checkUsersKnown(ctx context.Context) error {
 	return err
 }
 
-// awaitUsers blocks a client's call while a newly started node fetches the latest users.
+// awaitUsers blocks a client's call while a newly started node fetches the latest users, that is, until the channel
+// Users.Held is closed. The table of users is provisional until the node has a shard map.
 func (c *caller) awaitUsers(ctx context.Context) error {
 	if needed := methods[c.method]; needed == needNothing || needed == needJoining || needed == needNode || c.identity().isNode {
 		return nil

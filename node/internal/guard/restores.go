@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
 
-// The guard sees every call of a restore, a freeze or a thaw, and records in the cluster's events who has made it. These
-// are the limits of that work.
+// The guard sees every call of a restore, a freeze (which closes the cluster to clients) or a thaw (which reopens it), and
+// records in the cluster's events who has made it. These are the limits of that work.
 const (
 	// eventTimeout is how long a restore waits for its event to be recorded.
 	eventTimeout = 2 * time.Second
