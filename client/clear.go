@@ -52,7 +52,8 @@ func (c *Client) clear(ctx context.Context, spec scanSpec) (uint64, error) {
 	// Count separately, because a shard deletes a range without looking at its keys.
 	n := s.countForClear(countCtx)
 	stop()
-	// The count has seen the moments of all earlier writes, so a restore to this time includes them.
+	// s.moment is the highest hybrid logical timestamp that the count has seen. So a restore to the time began includes all
+	// earlier writes.
 	began := max(c.options.Clock().UnixMilli(), s.moment)
 	newRequest := func(start []byte) *flotillav1.Request { return s.clearRequest(start, began) }
 	return n, s.run(ctx, newRequest, func(uint32, *flotillav1.Result) {})
@@ -72,10 +73,12 @@ func (s *scanSpec) problemForClear() string {
 	return ""
 }
 
-// countForClear returns the number of keys, or 0 if the count fails. If it can prove that shards have none, it removes
-// them from the sweep. In such a shard the clear takes effect at the time of the count, when it has nothing to delete.
+// countForClear returns the number of keys, or 0 if the count fails. If it can prove that shards have none, it removes them
+// from the sweep, so that they get no write. In such a shard the clear takes effect at the time of the count, when it has
+// nothing to delete.
 func (s *sweep) countForClear(ctx context.Context) uint64 {
-	// A clear of a whole database must also remove the receipts in shards without keys, as FLUSHDB does.
+	// A clear of a whole database must visit shards without keys too, as FLUSHDB does. They may have receipts, the records
+	// by which the command ONCE detects a retry.
 	if !s.spec.isUnbounded() {
 		n, err := s.dropEmptyShards(ctx)
 		if !errors.Is(err, ErrInvalid) {

@@ -166,8 +166,9 @@ func (b *bulkConn) checkSilence() {
 	}
 }
 
-// handleDelivery does not call Router.Heard, which would hide a half-open first connection. A late response counts as a
-// sign of life, because other responses may be queued behind it.
+// handleDelivery passes responses to the router. A slow response also counts as a sign of life, which makes the router wait
+// longer before it retries: other responses may be queued behind it. handleDelivery does not call Router.Heard, which would
+// hide a half-open first connection.
 func (b *bulkConn) handleDelivery(responses []*flotillav1.Response, err error) {
 	if err != nil {
 		b.end(err)

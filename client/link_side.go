@@ -12,10 +12,11 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
 )
 
-// A node admits the messages of a connection one after another. So a link opens up to two more connections, called side
-// connections. One is for large requests, so that they do not delay others. The other is for urgent requests, so that
-// others do not delay them. Nodes do not throttle each other, so their links have no connection for urgent requests. They
-// have one for large responses instead; see link_reads.go and link_bulk.go.
+// A node reads the messages of a connection in order, and delays (throttles) them while it is short of memory. So a link,
+// the client's connection to one node, opens up to two more, called side connections. One is for large requests (over
+// admit.AllowanceMax, 64 KiB), so that they do not delay others. The other is for urgent requests, such as lock renewals,
+// so that others do not delay them. Nodes do not throttle each other, so their links have no connection for urgent
+// requests. They have one for large responses instead; see link_reads.go and link_bulk.go.
 
 const (
 	// congestedBytes is the message size above which a link expects its first connection to be throttled.
@@ -24,8 +25,8 @@ const (
 	sideDialsMax = 5
 )
 
-// sideQueue queues the requests for one of a link's additional connections. The gate limits the calls in progress, and
-// large requests and reads that expire in the queue are dropped when their turn comes.
+// sideQueue queues the requests for a side connection. It needs no limit, because the client limits the calls in progress.
+// Large requests and reads that expire in the queue are dropped when their turn comes.
 type sideQueue struct {
 	// poke signals that the queue may be non-empty.
 	poke chan struct{}

@@ -9,8 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
 )
 
-// A scan begins with one request for each group, whose node merges the keys of its shards. That costs a look-up for each
-// key instead of a seek for each shard, so it pays only while there are few keys:
+// A scan merges the sorted keys of all shards, with a heap of cursors. To save requests, it first asks one node of each
+// group to merge the keys of the group's shards (a run) into one page. That costs a look-up for each key instead of a seek
+// for each shard, so it pays only while there are few keys:
 //
 //   - With a limit of up to two keys for each shard, a group returns its first keys. Its cursor stays in the heap when
 //     these are used up, and reads a further page only if it comes first again.

@@ -60,7 +60,8 @@ func (s *sweep) countRequest(start []byte) *flotillav1.Request {
 }
 
 // run sends a request to each shard, and passes the results to the function visit. If a shard stops before its last key,
-// run continues from there. For a count, shards of one group may share a request and a result.
+// run continues from there. For a count, several shards of one group (a run) share a request. If the node merges them, they
+// also share a result.
 func (s *sweep) run(
 	ctx context.Context, newRequest func(start []byte) *flotillav1.Request, visit func(shard uint32, r *flotillav1.Result),
 ) error {

@@ -19,8 +19,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 )
 
-// prereadTxn is a transaction that the client evaluates itself. It reads the keys, and commits on condition that they have
-// not changed.
+// prereadTxn is a transaction that the client evaluates itself, because the nodes cannot. It reads the keys, chooses Then
+// or Else, and commits on condition that the keys have not changed. It is used if Redis commands come with conditions other
+// than versions, and if the client must predict whether an operation would fail.
 type prereadTxn struct {
 	*Txn
 	// predictsFailures is true for AllOrNothing below feature level 9, where groups cannot undo a transaction.
@@ -93,8 +94,9 @@ type txnPlan struct {
 	versionChecks []*flotillav1.Compare
 }
 
-// readAndPlan reads the keys and evaluates the transaction. The values of several groups may never have existed
-// together. A commit finds that out by their versions, so only a plan that ends without one needs a snapshot.
+// readAndPlan reads the keys and evaluates the transaction. Its first read may be no snapshot if the keys are in several
+// groups. That is safe if a commit follows, because the commit checks their versions. If the result rests on the read
+// alone, readAndPlan reads again, from a snapshot.
 func (t *prereadTxn) readAndPlan(ctx context.Context) (txnPlan, error) {
 	gets := t.decidingGets()
 	if len(gets) == 0 {

@@ -30,16 +30,16 @@ type turnQueue struct {
 	key     turnKey
 	holder  *turn
 	waiters []*turn
-	// latePrefix is a number of leading waiters that are all late. It keeps first from visiting them again, which would
-	// make startNext quadratic.
+	// latePrefix is a number of leading waiters that are all late (see turn.isLate). The method first skips them, or
+	// startNext would be quadratic.
 	latePrefix int
 }
 
-// turn is the place of one attempt in the queues of its keys.
+// turn is one attempt's request for the locks on its keys. It is first a waiter in their queues, and then their holder.
 type turn struct {
 	// deadline is that of the attempt's requests, or zero.
 	deadline time.Time
-	// patience is the delay by slow holders that the waiter still accepts. If none is left, it leaves without a turn.
+	// patience is how much longer the waiter lets slow holders delay it. At zero it stops waiting, and runs without locks.
 	patience time.Duration
 	// spansGroups is true if the attempt is expected to use several groups.
 	spansGroups bool

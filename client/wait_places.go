@@ -9,9 +9,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// rivalsMax is how many calls of a client watch for the same elements. Further calls wait for one of them to end.
-// Each change makes all watchers run their command, so without a limit a job would cost a request for each idle worker.
-// With a limit of one, the workers would take the jobs of a burst one after another.
+// rivalsMax is how many identical blocking commands of a client, such as BLPOP on one list, watch their keys at once.
+// Further calls wait for one of them to end. Each change makes all watchers run their command, so without a limit a job
+// would cost a request for each idle worker. With a limit of one, the workers would take the jobs of a burst one after
+// another.
 const rivalsMax = 16
 
 // waitPlaces enforces rivalsMax. The zero value is ready for use.
@@ -24,7 +25,7 @@ type waitPlaces struct {
 // rivals are the blocking calls that compete for the same elements: if one of them finds nothing, so would all.
 type rivals struct {
 	count int
-	// places has an element for each call that may watch.
+	// places is a semaphore. A call holds one place while it watches.
 	places chan struct{}
 }
 

@@ -29,7 +29,8 @@ type shardSet struct {
 	confirmedAt time.Time
 }
 
-// loadsEmptyShard reports whether the first two parts of a message begin a mirror's shard that has no keys.
+// loadsEmptyShard reports whether the first two parts of a node's message are the begin and the end of an empty snapshot,
+// for a mirror's shard. Each part is about one shard.
 func (s *watchStream) loadsEmptyShard(parts []*flotillav1.WatchPart) bool {
 	if !s.watcher.spec.forMirror || len(parts) < 2 {
 		return false

@@ -23,7 +23,9 @@ import (
 // there is no stream.
 type watchShard struct {
 	id shardmap.ShardID
-	// start is where the next stream begins.
+	// start is where the next stream begins: at the present (WatchFrom_NOW), with a snapshot of the keys (STATE), or after
+	// the field version (AFTER). NOW becomes AFTER when the stream begins, and STATE does when the snapshot is complete. A
+	// shard returns to STATE if the node no longer has its changes.
 	start flotillav1.WatchFrom_Start
 	// version is the last version that was queued for Next, if start is WatchFrom_AFTER.
 	version uint64

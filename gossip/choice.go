@@ -21,7 +21,7 @@ type Choice struct {
 	Ignored string
 }
 
-// Lead is a member of a cluster, and the address through which it was found.
+// Lead is evidence of a cluster: one of its members, and the address through which that was found. It is no Raft leader.
 type Lead struct {
 	Meta
 	// Via is a seed address as given in Options.Join, or else the member's gossip address.

@@ -17,8 +17,10 @@ import (
 // deniedTTLsMax is for how many TTLs a running worker waits for a right that it has lost.
 const deniedTTLsMax = 30
 
-// core runs a Worker from Join to its end, and does not depend on the type of its state. A worker proves that it is alive
-// with a lease, a client.Lock with its name. If it loses the lease, core drops all partitions, gets a new one and rejoins.
+// core runs a Worker from Join to its end, and does not depend on the type of its state. The workers of a set share a table
+// in the cluster, which says who owns each partition. A worker proves that it is alive with a lease, a client.Lock with its
+// name. A membership is its main loop under one lease. If it loses the lease, core drops all partitions, gets a new one and
+// rejoins.
 type core struct {
 	client    *client.Client
 	options   Options

@@ -60,7 +60,9 @@ func (h *holding) markOverdue() {
 	})
 }
 
-// save runs the functions of OnClose, the last first. It repeats each until it succeeds, or the hand-over is overdue.
+// save runs the functions of OnClose (the hooks), the last first. It repeats each until it succeeds, or the TTL is over. It
+// saves only in an orderly hand-over: not after Reopen, after another worker has claimed the partition (errFenced), after
+// the loss of the lease, or if the state may be wrong (isSpoiled).
 func (h *holding) save(p *Partition) {
 	switch cause := context.Cause(p.ctx); {
 	case !p.isLoaded.Load() || !p.hasHooks.Load() || cause == errReopened || cause == errFenced:

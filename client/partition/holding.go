@@ -16,10 +16,12 @@ import (
 // errorsUntilFailure is how many errors of open in a row make a failure.
 const errorsUntilFailure = 3
 
+// phase is the state of a holding. The usual order is queued, loading, open, closing and saving. If the worker keeps the
+// partition, loading follows again. An error is retried in place; repeated errors or a timeout lead to failed.
 type phase int
 
 const (
-	// queued means that the partition waits for the loader.
+	// queued means that the partition waits for its turn to load. A starting worker limits concurrent loads.
 	queued phase = iota
 	loading
 	open
@@ -33,8 +35,9 @@ const (
 
 var errWorkRuns = errors.New("the work on the partition has not ended within the TTL")
 
-// holding is a worker's record of one partition. Its goroutine claims the partition, loads it with the application's
-// function open, retries after errors, and saves the state when the partition is handed over.
+// holding is a worker's record of one partition. Its goroutine claims the partition (takes a new fencing token), loads it
+// with the application's function open, and retries after errors. At a hand-over to another worker, it waits for the work
+// (the application's code that still uses the partition), and saves the state. The TTL is that of the worker's lease.
 type holding struct {
 	holdings *holdings
 	id       int

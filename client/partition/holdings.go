@@ -55,7 +55,9 @@ func newHoldings(c *client.Client, options Options, d *Directory, open func(*Par
 	}
 }
 
-// keepOnly opens the given partitions under a lease, and ends the contexts of all others. ctx must end with the lease.
+// keepOnly opens the given partitions, and gives up all others: it begins their hand-over to other workers. A hand-over is
+// overdue if the application's code has not finished in time, usually a TTL; the partition then moves anyway. The lease is
+// the lock that proves the worker alive, and ctx must end with it.
 func (hs *holdings) keepOnly(ctx context.Context, lease *client.Lock, ids []int) {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()

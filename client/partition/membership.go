@@ -66,7 +66,8 @@ func (m *membership) complain(message string, err error) {
 	m.complaint = message
 }
 
-// turn is one pass of the loop, for the table in v. isIdle is true if the table needed no change.
+// turn is one pass of the loop, for the version of the table in v. It follows the table, writes the worker's status report,
+// and runs a planning step, which computes the next table, if one is due. isIdle is true if nothing had to change.
 func (m *membership) turn(ctx context.Context, v *view) (isIdle bool, err error) {
 	if err := m.options.checkPartitions(v); err != nil {
 		return false, err
@@ -86,8 +87,9 @@ func (m *membership) turn(ctx context.Context, v *view) (isIdle bool, err error)
 	return m.writer.step(ctx, v, self)
 }
 
-// obey opens and closes partitions as the table says, and watches the right successor. It returns what the worker knows
-// then. The caller must close the channel when it has tried to write the report.
+// obey opens and closes partitions as the table says, and watches the lease of the successor, the next worker in the table,
+// to detect its death. It returns the worker's own state, for the report and the planning step. The caller must close the
+// channel when it has tried to write the report.
 func (m *membership) obey(ctx context.Context, v *view) (self plan.Self, reported chan<- struct{}) {
 	token, o := m.lease.Token(), m.options
 	self = plan.Self{

@@ -36,7 +36,8 @@ type writer struct {
 	stepAt time.Time
 }
 
-// report writes the worker's report if it has changed.
+// report writes the worker's report if it has changed. While the table is not planned, which means that some worker's
+// report is missing and no partition moves, it also rewrites the report once per TTL.
 func (w *writer) report(ctx context.Context, v *view, r plan.Report) error {
 	switch now := time.Now(); {
 	case v.Table.IsPlanned:

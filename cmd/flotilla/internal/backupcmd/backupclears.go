@@ -19,11 +19,13 @@ import (
 // FLUSHALL to all nodes, and each node records its own time.
 const sameMistakeMax = time.Minute
 
-// checkEarlierClears looks for a clear of selected keys that the restored moment already includes. Only the cluster that
-// made the backup knows of it.
+// checkEarlierClears guards against restoring a time at which the wanted keys were already deleted. It looks in the
+// cluster's events for a clear (a range deletion, such as FLUSHALL) of selected keys before that time, p.Cut. Only the
+// cluster that made the backup has these events.
 //
-// lastBackup is not nil if the moment is the end of an archive, which nobody has chosen. Any clear since that backup then
-// refuses the restore, because it is probably what the operator wants to undo. A chosen time gets only a warning.
+// lastBackup is not nil if the time is the default, the end of the archive (the log of writes after that backup). Any clear
+// since the backup then fails the restore, because it is probably what the operator wants to undo. A time that the operator
+// has chosen gets only a warning.
 func checkEarlierClears(c *cobra.Command, operator *admin.Client, cluster backup.Cluster, p *backup.Plan, lastBackup *backup.Record,
 	r *backup.LiveRestore) error {
 	m, err := cluster.Map(c.Context())

@@ -9,7 +9,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// Bar shows progress on a terminal. If the output is not a terminal, out is nil and bar shows nothing.
+// Bar shows progress on a terminal. If the output is not a terminal, Out is nil and Bar shows nothing.
 type Bar struct {
 	Out        io.Writer
 	shownLines int

@@ -17,7 +17,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
-// cluster is a running development cluster. Only the goroutine of Run uses its record and its slots.
+// cluster is a running development cluster, whose nodes all run in this process. The record is what it stores for a
+// restart, and a member is a running node. Only the goroutine of Run uses the record and the slots.
 type cluster struct {
 	options Options
 	dir     string

@@ -20,7 +20,7 @@ const (
 	// node and for several elections.
 	OutageMax = 2 * time.Minute
 	pollEvery = 250 * time.Millisecond
-	// queuePollEvery applies to goals that read the queue, for which the leader makes several plans.
+	// queuePollEvery applies to goals that read the queue of copies (shard moves and new replicas), which is costly.
 	queuePollEvery = time.Second
 )
 
@@ -32,8 +32,9 @@ type View interface {
 	Note(text string)
 }
 
-// Await implements --wait: it polls the cluster until the goal of a command is reached, and returns a text that says so. It
-// fails if the goal is undone, or if an obstacle, such as a group without a leader, lasts for Patience.
+// Await implements --wait: it polls the cluster until the goal of an operator's command (the order) is reached, and returns
+// a text that says so. It fails if the order is undone, for example by a later one, or if an obstacle lasts for Patience. A
+// blocker is anything that delays the goal. It is an obstacle unless it ends by itself, as a timed pause does.
 func Await(ctx context.Context, cluster *admin.Client, goal Goal, view View) (string, error) {
 	w := wait{cluster: cluster, goal: goal, view: view, respondedAt: time.Now()}
 	w.progress.Text = "the cluster has not responded"

@@ -13,8 +13,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/partitions/store"
 )
 
-// view is a snapshot of a set (a service's workers and partitions), from which flotilla partitions explains why a drain or
-// a pin has no effect. It joins the table of owners with each worker's report. Its methods send no request.
+// view is a snapshot of a set (a service's workers and partitions). From it, flotilla partitions explains why an operator's
+// wish has no effect: a drain, which empties a worker, or a pin, which ties a partition to one. It joins the table of
+// owners with each worker's status report. The table is planned if all workers have reported; otherwise no partition moves.
+// The methods send no request.
 type view struct {
 	store.TableKeys
 	set store.Set
@@ -43,9 +45,10 @@ type worker struct {
 	restsUntil, waitsUntil time.Time
 }
 
-// slot is what the table and the owner's report say about a partition.
+// slot is the state of one partition. It is moving during a hand-over to another worker, and parked if its owner must not
+// open it, because loading it has killed workers.
 type slot struct {
-	// owner is nil if the table has none. receiver is nil unless an order names a worker of the table.
+	// owner is nil if the table has none. receiver is the target of the hand-over, or nil if the table names none.
 	owner, receiver                       *worker
 	isMoving, isParked, isOpen, hasFailed bool
 }
