@@ -68,13 +68,12 @@ const (
 	outputStalled
 )
 
-// pipeState is the lifecycle state of a connection. It only increases.
+// pipeState is the lifecycle state of a connection. It is zero while commands may arrive, and only increases.
 type pipeState uint8
 
 const (
-	pipeOpen pipeState = iota
 	// pipeEnded means that the reader has pushed its last command.
-	pipeEnded
+	pipeEnded pipeState = iota + 1
 	// pipeAbandoned means that no more replies are written. The reader and the writer exit as soon as they notice.
 	pipeAbandoned
 	// pipeClosed means that the reader and the writer have exited.
