@@ -111,9 +111,6 @@ var thresholds = []struct {
 		now := evalTime.Milliseconds()
 		s.Groups[1].Closure = &flotillav1.Closure{Reported: now, Reached: now - 1000*int64(s.gauge("source_lag_seconds", 60*x))}
 	}},
-	{concern.Stalled, func(s *scenario, x float64) {
-		s.Progress = &flotillav1.CopyProgress{ReplicasLeft: 1, IdleMs: int64(600_000 * x)}
-	}},
 }
 
 // faults has a function that causes the concern, for each kind that has no threshold.
@@ -168,7 +165,7 @@ var reportedKinds = map[concern.Kind]string{
 	concern.DamageNotRepaired: "replicas_damaged", concern.FileDamaged: "files_damaged", concern.ReplicasDiffered: "replicas_differed",
 	concern.VerificationOverdue: "verification_overdue", concern.NodeSlow: "node_slow",
 	concern.ShardsLost: "", concern.DiskFull: "", concern.MoveFailed: "", concern.CannotPlace: "", concern.CompactionsBehind: "",
-	concern.ShardQuarantined: "",
+	concern.ShardQuarantined: "", concern.Stalled: "",
 }
 
 // agreement collects scenarios, each as a separate Prometheus job, and the alerts that must fire for their concerns.

@@ -171,7 +171,7 @@ func TestSlotsRefuseClientsWithOneHash(t *testing.T) {
 			_, watchErr = stream.Recv()
 		}
 		for _, err := range []error{localErr, latestErr, watchErr} {
-			failsWith(t, err, "--hash slots", "release 0.6.0 or later")
+			failsWith(t, err, "--hash slots", "any_hash")
 		}
 		c.Stop(0)
 		c.Start(0)

@@ -22,7 +22,7 @@ type threeNodes struct {
 }
 
 func (c *threeNodes) Map() *shardmap.Map {
-	m := c.model.Map()
+	m := new(*c.model.Map()) // The model shares its map.
 	for id := raft.NodeID(1); id <= 3; id++ {
 		m.Nodes = append(m.Nodes, shardmap.Node{ID: id, RespAddr: fmt.Sprintf("n%d:7002", id)})
 	}
