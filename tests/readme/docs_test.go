@@ -5,7 +5,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 	"unicode"
@@ -55,13 +54,12 @@ func TestLinks(t *testing.T) {
 }
 
 // TestTheIndexListsEveryPage checks that a reader can reach each page of the manual from docs/README.md. Plans of
-// unfinished work are no part of the manual, and neither are the pages that only keep an old link alive.
+// unfinished work are no part of the manual.
 func TestTheIndexListsEveryPage(t *testing.T) {
 	index := read(t, "docs/README.md")
 	for path := range readFiles(t, ".md") {
 		name, isPage := strings.CutPrefix(filepath.ToSlash(path), "docs/")
-		isLeftOut := slices.Contains([]string{"README.md", "architecture.md", "raft-faults.md"}, name) ||
-			strings.HasPrefix(name, "plan-") || strings.HasPrefix(name, "decisions/")
+		isLeftOut := name == "README.md" || strings.HasPrefix(name, "plan-") || strings.HasPrefix(name, "decisions/")
 		if isPage && !isLeftOut && !strings.Contains(index, "]("+name+")") {
 			t.Errorf("docs/README.md does not list %s", path)
 		}
