@@ -280,6 +280,18 @@ func blobMutants() []*mutant {
 			killers: by(statestore, "TestAFullDiskWithBlobFiles"),
 		},
 		{
+			name:    "old-group-takes-entries",
+			breaks:  "a group proposes no entry of a serving group before it has that level",
+			changes: in("shardkv/gate.go", "if h.level(g) >= protocol.Serving {", "if true {"),
+			killers: by("./shardkv", "TestAGroupServesOnlyAfterItsRaise"),
+		},
+		{
+			name:    "old-files-marked-beside-old-nodes",
+			breaks:  "a node does not mark its old files while a member of an older release runs",
+			changes: in("shardctrler/olddata.go", "case len(old) > 0:", "case len(old) > 0 && !isForced:"),
+			killers: by("./shardctrler", "TestWhenANodeRaisesItsFiles"),
+		},
+		{
 			name:    "lowest-level-raised",
 			breaks:  "the entries of the first release apply as they did",
 			changes: in("internal/protocol/protocol.go", "Lowest = Level1", "Lowest = Level8"),
