@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/headroom"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
 	"github.com/flotilla-kv/flotilla/internal/flow/cgroup"
@@ -26,15 +27,13 @@ import (
 // time.
 const diskProcs = 2
 
-// gcPercent is the GOGC of a server. Most of the heap holds tables and blocks without pointers, which the collector does
-// not scan. At half of Go's default, a server uses a third less memory and is just as fast.
-const gcPercent = 50
-
 // runtimeTuner adapts the Go runtime to the limits of the process. Settings in the environment take precedence.
 type runtimeTuner struct {
 	// memory is the value of --memory.
 	memory int64
 	budget admit.Budget
+	// runtimeLimit is the budget's RuntimeLimit, for other goroutines.
+	runtimeLimit atomic.Int64
 	// cores is the number of cores that the process may use, and millicores is the container's limit, or zero.
 	cores, millicores atomic.Int64
 }
@@ -48,7 +47,7 @@ func tuneRuntime(ctx context.Context, memory int64) *runtimeTuner {
 	t.apply(limits)
 	go cgroup.Follow(ctx, machine, limits, t.apply)
 	if os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(gcPercent)
+		go headroom.New(t.runtimeLimit.Load).Run(ctx)
 	}
 	return t
 }
@@ -65,8 +64,9 @@ func (t *runtimeTuner) apply(limits cgroup.Limits) {
 	t.cores.Store(int64(cores))
 	t.millicores.Store(int64(limits.Millicores))
 	t.budget = t.budget.Follow(t.memory, limits)
+	t.runtimeLimit.Store(int64(t.budget.RuntimeLimit()))
 	if os.Getenv("GOMEMLIMIT") == "" {
-		debug.SetMemoryLimit(int64(t.budget.RuntimeLimit()))
+		debug.SetMemoryLimit(t.runtimeLimit.Load())
 	}
 }
 
