@@ -10,19 +10,31 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/flotilla-kv/flotilla/internal/backup"
 	"github.com/flotilla-kv/flotilla/internal/backup/repository"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// noGroups is a cluster without data.
-type noGroups struct{}
+// noGroups is a cluster without data. Its only node denies every call, so the archive records no users.
+type noGroups struct{ grpc.ClientConnInterface }
 
 func (noGroups) Map(context.Context) (*shardmap.Map, error) {
-	return &shardmap.Map{ClusterID: "c"}, nil
+	return &shardmap.Map{
+		ClusterID: "c",
+		Nodes:     []shardmap.Node{{ID: 1, Addr: "n1:7000"}},
+		Groups:    []shardmap.Group{{ID: raft.ConfigGroup, Members: []shardmap.Member{{Replica: 1, Node: 1}}}},
+	}, nil
 }
-func (noGroups) Conn(string) (grpc.ClientConnInterface, error) { return nil, errors.New("no nodes") }
+
+func (c noGroups) Conn(string) (grpc.ClientConnInterface, error) { return c, nil }
+
+func (noGroups) Invoke(context.Context, string, any, any, ...grpc.CallOption) error {
+	return status.Error(codes.PermissionDenied, "denied")
+}
 
 // TestAnArchiveWaitsForTheServer checks that an archive (a continuous backup) survives a server
 // outage that outlasts its lock on the repository. An archive that the server refuses from the
