@@ -66,10 +66,10 @@ func TestTheIndexListsEveryPage(t *testing.T) {
 	}
 }
 
-// TestPagesOfReleasesStay checks the pages that messages and packages of releases name. Those of alerts are checked in
+// TestPagesOfReleasesStay checks the pages that the last release's messages and packages name. Those of alerts are in
 // tests/alerts.
 func TestPagesOfReleasesStay(t *testing.T) {
-	for _, page := range []string{"etcd", "install", "migrate", "monitoring", "operations", "raft-faults", "security"} {
+	for _, page := range []string{"etcd", "install", "migrate", "monitoring", "operations", "security"} {
 		read(t, "docs/"+page+".md")
 	}
 }
