@@ -3,6 +3,7 @@ package shardkv
 import (
 	"errors"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -118,15 +119,15 @@ func TestATargetFirstGetsTheLevelOfItsSource(t *testing.T) {
 			serveTwo(t, func(w *twoGroups, a, b *testServer) {
 				a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
 				a.fillTwoPages()
-				isRaised := test.targetHigher
+				var isRaised atomic.Bool // Requests that measure the round trip run beside the others.
+				isRaised.Store(test.targetHigher)
 				if test.targetHigher {
 					raise(b)
 				}
 				w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
-					if isRaised || q.GetWant() != test.raiseAt {
+					if q.GetWant() != test.raiseAt || isRaised.Swap(true) {
 						return false
 					}
-					isRaised = true
 					raise(a)
 					return true // Drop the response, so that the target asks again.
 				})

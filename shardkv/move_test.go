@@ -29,7 +29,7 @@ type twoGroups struct {
 
 	// mu guards the field below.
 	mu sync.Mutex
-	// interceptor may change the response to a pull request, or drop it by returning true.
+	// interceptor may change the response to a pull request, or drop it by returning true. Calls may run concurrently.
 	interceptor func(*flotillav1.PullRequest, *flotillav1.PullResponse) (isLost bool)
 }
 
