@@ -10,7 +10,7 @@ import (
 // openLevels finds out which feature level the stores are prepared for. If a crash has left only
 // one of them prepared for a level, it prepares the other one too.
 func (s *stores) openLevels() (*protocol.Levels, error) {
-	prepared := max(s.log.Level(), s.states.Level())
+	prepared := max(s.log.ForNode.Level(), s.states.ForNode.Level())
 	if err := s.prepare(prepared); err != nil {
 		return nil, err
 	}
@@ -21,10 +21,10 @@ func (s *stores) openLevels() (*protocol.Levels, error) {
 // prepare durably prepares the stores for a feature level. The log is first, because a node opens
 // it first: an older build then stops before it changes anything.
 func (s *stores) prepare(level uint32) error {
-	if err := s.log.Prepare(level); err != nil {
+	if err := s.log.ForNode.Prepare(level); err != nil {
 		return err
 	}
-	return s.states.Prepare(level)
+	return s.states.ForNode.Prepare(level)
 }
 
 // level returns the feature level to which this node raises the groups that it leads. That

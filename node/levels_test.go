@@ -200,7 +200,7 @@ func TestCrashWhilePreparing(t *testing.T) {
 			t.Errorf("crash %d of %d leaves the log with level %s and the state with level %s", i, imagesDuringPrepare, formats[0], formats[1])
 		}
 		restarted := openTestLevels(t, image)
-		log, state := restarted.stores.log.Level(), restarted.stores.states.Level()
+		log, state := restarted.stores.log.ForNode.Level(), restarted.stores.states.ForNode.Level()
 		hasGoneBack := formats[0] == "2" && log != 2
 		if log != state || restarted.levels.Prepared() != log || hasGoneBack {
 			t.Errorf("crash %d: restarted with the levels %d and %d, prepared for %d", i, log, state, restarted.levels.Prepared())

@@ -22,7 +22,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
 
 // Data written at one node can be read at another, even after all nodes have restarted at
@@ -68,11 +67,12 @@ func TestANodeThatLostItsVotesStillForwardsRequests(t *testing.T) {
 		}
 		nodes[2].stop()
 		rewriteFile(t, filepath.Join(nodes[2].dir(), "log", "votes"), func(text []byte) []byte { text[len(text)-1] ^= 1; return text })
-		file, err := logstore.ActiveFile(filepath.Join(nodes[2].dir(), "log"))
-		if err != nil {
-			t.Fatal(err)
+		segments, err := filepath.Glob(filepath.Join(nodes[2].dir(), "log", "segments", "*"))
+		if err != nil || len(segments) == 0 {
+			t.Fatalf("found the segments %v, and the error %v", segments, err)
 		}
-		rewriteFile(t, file, func(text []byte) []byte { return text[:len(bytes.TrimRight(text, "\x00"))/2] })
+		// The first segment has the whole log. Any other is a spare.
+		rewriteFile(t, segments[0], func(text []byte) []byte { return text[:len(bytes.TrimRight(text, "\x00"))/2] })
 
 		gateway := cl.start(2)
 		wait.For(t, "the node says what it waits for", func() bool {

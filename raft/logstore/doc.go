@@ -60,7 +60,7 @@
 //
 // # Damage
 //
-// Store.Files lets the owner check all files while the store runs. A damaged side file is written again from memory.
+// A node checks all files while the store runs. A damaged side file is written again from memory.
 // A damaged segment is emptied, together with all older ones, and then deleted:
 //
 //   - Entries that are in memory, or whose own checksum is right, are copied to the end of the log.

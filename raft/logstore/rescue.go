@@ -37,7 +37,7 @@ type rescueItem struct {
 }
 
 // rescue empties a segment that is marked as damaged, and returns when the writer has deleted its file.
-func (s *Store) rescue(ctx context.Context, target *segment, flush FlushState) error {
+func (s *Store) rescue(ctx context.Context, target *segment, flush flushState) error {
 	r := &rescue{target: target, applied: map[raft.ReplicaKey]raft.Index{}}
 	for {
 		err := s.changeWithin(ctx, func(t *turn) error {
@@ -65,7 +65,7 @@ func (s *Store) rescue(ctx context.Context, target *segment, flush FlushState) e
 // machine has not applied them. If a read of those entries has failed too, it
 // also stops the store, because the replica would wait for them forever. The
 // next Open then truncates the log, and the leader sends the entries again.
-func (r *rescue) unblock(ctx context.Context, s *Store, flush FlushState) error {
+func (r *rescue) unblock(ctx context.Context, s *Store, flush flushState) error {
 	g := r.remaining[0].g
 	durable, err := flush(ctx, g.id)
 	if err != nil {

@@ -11,14 +11,14 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// FlushState makes the state machine of a replica durable, and returns the index through which it has applied the log.
-type FlushState func(context.Context, raft.ReplicaKey) (raft.Index, error)
+// flushState makes the state machine of a replica durable, and returns the index through which it has applied the log.
+type flushState func(context.Context, raft.ReplicaKey) (raft.Index, error)
 
 // Files lists the files that the next Open will read, so that they can be checked for damage. They are the format file, the
 // log's files (segments), and two side files: votes, a second copy of terms and votes, and evidence, which says how far the
 // log was synced. A check rewrites a damaged side file. It rescues a damaged segment: it copies the needed entries out and
 // deletes the file. It calls the function flush if it has to compact a log for that.
-func (s *Store) Files(ctx context.Context, flush FlushState) ([]filecheck.File, error) {
+func (s nodeStore) Files(ctx context.Context, flush flushState) ([]filecheck.File, error) {
 	files := []filecheck.File{
 		filecheck.FormatFile(s.claim, s.options.FS, s.options.Dir),
 		s.sideFile("votes", s.votes.check, s.votes.rewrite),
@@ -30,7 +30,7 @@ func (s *Store) Files(ctx context.Context, flush FlushState) ([]filecheck.File, 
 			if seg.header.number == 0 {
 				continue
 			}
-			listing := listedSegment{store: s, flush: flush, segment: seg, header: seg.header, end: seg.end, damaged: seg.damaged.Load()}
+			listing := listedSegment{store: s.Store, flush: flush, segment: seg, header: seg.header, end: seg.end, damaged: seg.damaged.Load()}
 			files = append(files, filecheck.File{Path: seg.name, Bytes: seg.end, Suspect: listing.damaged, Check: listing.check})
 		}
 		return nil
@@ -124,7 +124,7 @@ func (s *Store) rewriteEvidence() error {
 // time afterwards.
 type listedSegment struct {
 	store   *Store
-	flush   FlushState
+	flush   flushState
 	segment *segment
 	header  segmentHeader
 	end     int64

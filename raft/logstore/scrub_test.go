@@ -74,7 +74,7 @@ func (r *scrubRig) flipEntry(index raft.Index) string {
 
 // listFiles returns the store's files: FORMAT, votes and evidence, followed by the segments.
 func (r *scrubRig) listFiles() []filecheck.File {
-	files, err := r.Files(r.t.Context(), func(context.Context, raft.ReplicaKey) (raft.Index, error) { return r.applied, nil })
+	files, err := r.ForNode.Files(r.t.Context(), func(context.Context, raft.ReplicaKey) (raft.Index, error) { return r.applied, nil })
 	r.must(err)
 	return files
 }

@@ -287,18 +287,3 @@ func closeFiles(all []*segment) error {
 	}
 	return errors.Join(errs...)
 }
-
-// ActiveFile returns the name of the file that the store in dir wrote last. The
-// store must be closed. The function is for tools and tests that inspect or
-// damage a log.
-func ActiveFile(dir string) (string, error) {
-	files, err := openSegments(vfs.Default, vfs.Default.PathJoin(dir, segmentsDir), segmentDefault)
-	if err != nil {
-		return "", err
-	}
-	defer files.close()
-	if len(files.used) == 0 {
-		return "", fmt.Errorf("%s has no log", dir)
-	}
-	return files.active().name, nil
-}

@@ -14,6 +14,7 @@ import (
 // Store is the log of all groups of a node. Its methods are safe for concurrent
 // use.
 type Store struct {
+	nodeView
 	options Options
 	log     *slog.Logger
 	stop    *disk.Stop
@@ -118,6 +119,7 @@ func open(options Options, claim *disk.Claim) (*Store, error) {
 		closing:    make(chan struct{}),
 		failDone:   make(chan struct{}),
 	}
+	s.ForNode = nodeStore{s}
 	s.stop = disk.NewStop(s.log, options.OnFatal)
 	var err error
 	s.files, err = openSegments(options.FS, options.FS.PathJoin(options.Dir, segmentsDir), options.SegmentBytes)
@@ -233,13 +235,18 @@ func (s *Store) Sizes() map[raft.ReplicaKey]int64 {
 	return sizes
 }
 
+// nodeView embeds in Store, and so keeps what only Flotilla's own nodes need out of the API.
+type nodeView struct{ ForNode nodeStore }
+
+type nodeStore struct{ *Store }
+
 // Level returns the feature level that the store is prepared for. The level says which formats may be written to its
 // files.
-func (s *Store) Level() uint32 { return s.claim.Level() }
+func (s nodeStore) Level() uint32 { return s.claim.Level() }
 
 // Prepare durably records that the store's files may use the formats of the
 // given feature level; see disk.Claim.
-func (s *Store) Prepare(level uint32) error { return s.stop.Prepare(s.claim, level) }
+func (s nodeStore) Prepare(level uint32) error { return s.stop.Prepare(s.claim, level) }
 
 // Cut reports whether Open found that the log had lost synced frames. All replicas are then suspect.
 func (s *Store) Cut() bool { return s.cut }

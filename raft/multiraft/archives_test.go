@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/storage/nodeinfo"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -28,7 +29,7 @@ func TestAnArchiveFindsTheLogAgain(t *testing.T) {
 		}, true /* wantLost */},
 		{"there is no room for archives", func(w *world) {
 			for _, n := range w.nodes {
-				n.host.ArchiveLogMax(0)
+				n.host.ForNode.ArchiveLogMax(0)
 			}
 			w.idle(2 * time.Minute)
 		}, true /* wantLost */},
@@ -42,7 +43,7 @@ func TestAnArchiveFindsTheLogAgain(t *testing.T) {
 				t.Fatal(err)
 			}
 			for _, n := range w.nodes {
-				n.host.KeepLogs([]KeptLog{{After: map[raft.GroupID]raft.Index{group: lastStored}, For: keepTime}})
+				n.host.ForNode.KeepLogs([]nodeinfo.KeptLog{{After: map[raft.GroupID]raft.Index{group: lastStored}, For: keepTime}})
 			}
 			for i := range 20 {
 				w.mustPropose(group, fmt.Sprint("more", i))
@@ -67,16 +68,16 @@ func TestWhatArchivesNeed(t *testing.T) {
 	storedThrough := func(index raft.Index) map[raft.GroupID]raft.Index { return map[raft.GroupID]raft.Index{2: index} }
 	for _, test := range []struct {
 		name string
-		logs []KeptLog
+		logs []nodeinfo.KeptLog
 		// want is the first entry that must be kept, or 0 for none. The log starts at entry 10, and ten minutes have
 		// passed since the call to KeepLogs.
 		want raft.Index
 	}{
 		{"there are no archives", nil, 0},
-		{"the archive that is further behind decides", []KeptLog{{storedThrough(50), time.Hour}, {storedThrough(40), time.Hour}}, 41},
-		{"the time for one archive has run out", []KeptLog{{storedThrough(50), time.Hour}, {storedThrough(40), time.Minute}}, 51},
-		{"the entries that one archive needs are already compacted", []KeptLog{{storedThrough(50), time.Hour}, {storedThrough(8), time.Hour}}, 51},
-		{"the group is new, or the node was restarted", []KeptLog{{storedThrough(50), time.Hour}, {nil, time.Hour}}, 10},
+		{"the archive that is further behind decides", []nodeinfo.KeptLog{{After: storedThrough(50), For: time.Hour}, {After: storedThrough(40), For: time.Hour}}, 41},
+		{"the time for one archive has run out", []nodeinfo.KeptLog{{After: storedThrough(50), For: time.Hour}, {After: storedThrough(40), For: time.Minute}}, 51},
+		{"the entries that one archive needs are already compacted", []nodeinfo.KeptLog{{After: storedThrough(50), For: time.Hour}, {After: storedThrough(8), For: time.Hour}}, 51},
+		{"the group is new, or the node was restarted", []nodeinfo.KeptLog{{After: storedThrough(50), For: time.Hour}, {After: nil, For: time.Hour}}, 10},
 	} {
 		k := &keptLogs{now, test.logs}
 		if got := k.firstNeeded(2, 10 /* first */, now.Add(10*time.Minute)); got != test.want {

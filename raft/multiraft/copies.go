@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/storage/nodeinfo"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
@@ -74,7 +75,7 @@ func (c *copiedLog) firstNeeded(now time.Time, limit raft.Index) raft.Index {
 
 // Followed reports whether a copier is following this node's replica of the group and has not yet fetched all applied
 // entries.
-func (h *Host) Followed(g raft.GroupID) bool {
+func (h nodeHost) Followed(g raft.GroupID) bool {
 	r, ok := h.find(g)
 	if !ok {
 		return false
@@ -129,29 +130,27 @@ func (h *Host) Applied(g raft.GroupID, afterIndex raft.Index, term raft.Term, by
 	return entries, applied, err
 }
 
-// KeptLog describes the entries that an archive of the cluster needs in order to continue.
-type KeptLog struct {
-	// After maps each group to the last index that the archive has stored. For a group that is not listed, the archive
-	// needs the whole remaining log.
-	After map[raft.GroupID]raft.Index
-	// For is how long the host keeps the entries, counted from the call to KeepLogs.
-	For time.Duration
-}
+// nodeView embeds in Host, and so keeps what only Flotilla's own nodes need out of the API.
+type nodeView struct{ ForNode nodeHost }
+
+type nodeHost struct{ *Host }
 
 // keptLogs records the last call to KeepLogs. It is immutable.
 type keptLogs struct {
 	calledAt time.Time
-	logs     []KeptLog
+	logs     []nodeinfo.KeptLog
 }
 
 // KeepLogs makes the host keep the entries that archives need, up to the limit set by ArchiveLogMax. Each call replaces
 // the previous one. The host takes ownership of logs.
-func (h *Host) KeepLogs(logs []KeptLog) { h.trimmer.archiveNeeds.Store(&keptLogs{h.now(), logs}) }
+func (h nodeHost) KeepLogs(logs []nodeinfo.KeptLog) {
+	h.trimmer.archiveNeeds.Store(&keptLogs{h.now(), logs})
+}
 
 // ArchiveLogMax limits the bytes of log that are kept only for archives. Beyond the limit, the largest logs are
 // compacted first. The default is Limits.LogKeepBytes. While the disk is nearly full, nothing is kept for archives; see
 // SpareRoom.
-func (h *Host) ArchiveLogMax(bytes int64) { h.trimmer.archiveMax.Store(bytes) }
+func (h nodeHost) ArchiveLogMax(bytes int64) { h.trimmer.archiveMax.Store(bytes) }
 
 // firstNeeded returns the first entry of group g that any archive needs, or 0. first is the first index of the log. An
 // archive that needs an earlier entry cannot continue anyway, so nothing is kept for it.

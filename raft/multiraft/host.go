@@ -65,6 +65,7 @@ type Transport interface {
 
 // Host runs the replicas of this node.
 type Host struct {
+	nodeView
 	opts           Options
 	log            *slog.Logger
 	workers        []*worker

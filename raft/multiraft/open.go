@@ -16,6 +16,7 @@ func Open(opts Options) (*Host, error) {
 		return nil, err
 	}
 	h := &Host{opts: opts, log: opts.Logger, lifecycle: newLifecycle(), patches: newPatches()}
+	h.ForNode = nodeHost{h}
 	h.rand.rand = opts.Rand
 	if err := h.reconcileStores(); err != nil {
 		return nil, err

@@ -85,7 +85,7 @@ func TestANodeThatWasUpgradedTooLateIsRepaired(t *testing.T) {
 		w.wantRead(3, 1)
 		time.Sleep(comparePoll)
 		w.wantRead(3, 2)
-		if healthyLevel, repairedLevel := w.node(1).stores.states.Level(), w.node(3).stores.states.Level(); healthyLevel != 1 || repairedLevel != 5 {
+		if healthyLevel, repairedLevel := w.node(1).stores.states.ForNode.Level(), w.node(3).stores.states.ForNode.Level(); healthyLevel != 1 || repairedLevel != 5 {
 			t.Errorf("the healthy store has feature level %d and the repaired one %d, want 1 and 5: only a store in which a replica was marked as different must refuse release 0.4.0", healthyLevel, repairedLevel)
 		}
 	})

@@ -40,7 +40,7 @@ func newLoadRig(t *testing.T, fs vfs.FS, change ...func(*Options)) *loadRig {
 		f(&l.options)
 	}
 	l.Store = openTest(t, l.options)
-	l.must(l.Prepare(protocol.Level5))
+	l.must(l.ForNode.Prepare(protocol.Level5))
 	return l
 }
 
@@ -163,7 +163,7 @@ func TestNoBlobFilesWhileAnUpgradeCanBeUndone(t *testing.T) {
 	l := &loadRig{T: t, Store: openTest(t, testOptions(t, vfs.NewMem()))}
 	defer closeTest(t, l)
 	for _, level := range []uint32{protocol.Level4, protocol.Level5} {
-		l.must(l.Prepare(level))
+		l.must(l.ForNode.Prepare(level))
 		l.load(2 /* group */, 4, noise(100_000))
 		l.compact()
 		if n := len(l.pebble().files.Blobs()); n > 0 != (level == protocol.Level5) {

@@ -45,7 +45,7 @@ func newDamageRig(t *testing.T, level uint32) *damageRig {
 		Replicas: func() []raft.ReplicaKey { return []raft.ReplicaKey{key(2, 1), key(3, 1), key(4, 1), key(5, 1)} },
 	}
 	s := openTest(t, d.options)
-	d.must(s.Prepare(level))
+	d.must(s.ForNode.Prepare(level))
 	for g := uint64(2); g <= 4; g++ {
 		putRows(t, s.Replica(key(g, 1)))
 	}

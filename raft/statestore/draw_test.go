@@ -71,7 +71,7 @@ func TestLargeValuesLeaveHalfOfTheDrawsToSmallKeys(t *testing.T) {
 	const draws = 400
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
-	if err := s.Prepare(protocol.Level5); err != nil {
+	if err := s.ForNode.Prepare(protocol.Level5); err != nil {
 		t.Fatal(err)
 	}
 	r := s.Replica(key(2, 1))
@@ -116,7 +116,7 @@ func TestLargeValuesLeaveHalfOfTheDrawsToSmallKeys(t *testing.T) {
 func TestValueUpToReadsOnlySmallValues(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
-	if err := s.Prepare(protocol.Level5); err != nil {
+	if err := s.ForNode.Prepare(protocol.Level5); err != nil {
 		t.Fatal(err)
 	}
 	r := s.Replica(key(2, 1))

@@ -50,7 +50,7 @@ func OpenModel(m *Model, onFlushed func()) *Store {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.onFlushed = onFlushed
-	return &Store{engine: modelEngine{model: m, generation: m.generation}}
+	return newStore(modelEngine{model: m, generation: m.generation})
 }
 
 // Unflushed returns the number of commits that a crash would lose.

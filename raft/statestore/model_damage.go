@@ -94,7 +94,7 @@ func (m *Model) OnDamage(onDamage func(raft.ReplicaKey)) {
 func (m *Model) Inspect() *Store {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return &Store{engine: modelEngine{model: m, generation: m.generation, ignoresDamage: true}}
+	return newStore(modelEngine{model: m, generation: m.generation, ignoresDamage: true})
 }
 
 // check returns an error if a key is unreadable, and marks its replica.

@@ -38,7 +38,7 @@ func TestTableFormat(t *testing.T) {
 	fs := vfs.NewMem()
 	s := openTest(t, testOptions(t, fs))
 	for level := uint32(1); level <= 2; level++ {
-		if err := s.Prepare(level); err != nil {
+		if err := s.ForNode.Prepare(level); err != nil {
 			t.Fatal(err)
 		}
 		put(t, s.Replica(key(2, uint64(level))), 5, "k=v")

@@ -18,7 +18,7 @@ import (
 
 // Files lists the files with data of a group, so that they can be checked for damage. If group is 0, it lists all files.
 // A check marks damaged replicas if Options.OnDamage allows that. Damage that it finds never stops the store.
-func (s *Store) Files(group raft.GroupID) (files []filecheck.File, err error) {
+func (s nodeStore) Files(group raft.GroupID) (files []filecheck.File, err error) {
 	e, ok := s.engine.(*pebbleEngine)
 	if !ok {
 		return nil, nil

@@ -35,8 +35,8 @@ func TestScrubRepairsTheFilesThatOpenNeeds(t *testing.T) {
 		closeTest(t, s)
 
 		s = openTest(t, d.options)
-		if _, found, err := s.Replica(newReplica).Get([]byte("k")); !found || s.Level() != protocol.Level5 {
-			t.Errorf("a key that was written after the repair has found=%v (error: %v) at feature level %d, want true at level 5", found, err, s.Level())
+		if _, found, err := s.Replica(newReplica).Get([]byte("k")); !found || s.ForNode.Level() != protocol.Level5 {
+			t.Errorf("a key that was written after the repair has found=%v (error: %v) at feature level %d, want true at level 5", found, err, s.ForNode.Level())
 		}
 		closeTest(t, s)
 	}

@@ -38,7 +38,7 @@ func (d *damageRig) checkFiles(files []filecheck.File) (replicas []raft.ReplicaK
 }
 
 func (d *damageRig) files(s *Store, group raft.GroupID) []filecheck.File {
-	files, err := s.Files(group)
+	files, err := s.ForNode.Files(group)
 	d.must(err)
 	return files
 }

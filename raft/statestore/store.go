@@ -42,6 +42,7 @@ func (e *DamagedError) Unwrap() error { return e.Err }
 // Store holds the data of all state machines of a node. Its methods are safe for
 // concurrent use.
 type Store struct {
+	nodeView
 	engine engine
 }
 
@@ -119,12 +120,19 @@ func scanApplied(open func(lo, hi []byte) (rawIter, error), visit func(raft.Repl
 	return iter.Error()
 }
 
+// nodeView embeds in Store, and so keeps what only Flotilla's own nodes need out of the API.
+type nodeView struct{ ForNode nodeStore }
+
+type nodeStore struct{ engine engine }
+
+func newStore(e engine) *Store { return &Store{nodeView{nodeStore{e}}, e} }
+
 // Level returns the feature level that the store is prepared for.
-func (s *Store) Level() uint32 { return s.engine.level() }
+func (s nodeStore) Level() uint32 { return s.engine.level() }
 
 // Prepare durably allows the store to use the formats of a feature level. A build that does not know that level then
 // refuses the store.
-func (s *Store) Prepare(level uint32) error { return s.engine.prepare(level) }
+func (s nodeStore) Prepare(level uint32) error { return s.engine.prepare(level) }
 
 // Flush makes all previous commits durable.
 func (s *Store) Flush() error { return s.engine.flush() }

@@ -78,7 +78,7 @@ func newSweepRig(t *testing.T, seed, separatedBytesMin int) *sweepRig {
 		w.ids.add(key(uint64(g), 1))
 	}
 	w.open()
-	w.must(w.store.Prepare(protocol.Level5))
+	w.must(w.store.ForNode.Prepare(protocol.Level5))
 	w.writeRows(1 /* nth */)
 	w.compact()
 	w.destroy(key(7, 1))
@@ -264,7 +264,7 @@ func (w *sweepRig) damage(b tableBlock) {
 
 // scrub checks all files, which locates all damage.
 func (w *sweepRig) scrub() {
-	files, err := w.store.Files(0)
+	files, err := w.store.ForNode.Files(0)
 	w.must(err)
 	for _, f := range files {
 		_, err := f.Check(w.t.Context(), filecheck.Unmetered)

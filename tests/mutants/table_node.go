@@ -178,13 +178,13 @@ func levelMutants() []*mutant {
 		{
 			name:    "prepared-log-forgotten",
 			breaks:  "a node prepares its log for a feature level before it prepares its state",
-			changes: in("node/levels.go", "if err := s.log.Prepare(level); err != nil {", "if err := s.states.Prepare(level); err != nil {"),
+			changes: in("node/levels.go", "if err := s.log.ForNode.Prepare(level); err != nil {", "if err := s.states.ForNode.Prepare(level); err != nil {"),
 			killers: by("./node", "TestCrashWhilePreparing"),
 		},
 		{
 			name:    "half-prepared-node-does-not-finish-preparing",
 			breaks:  "a node that starts completes a preparation that a crash has interrupted",
-			changes: in("node/levels.go", "prepared := max(s.log.Level(), s.states.Level())", "prepared := min(s.log.Level(), s.states.Level())"),
+			changes: in("node/levels.go", "prepared := max(s.log.ForNode.Level(), s.states.ForNode.Level())", "prepared := min(s.log.ForNode.Level(), s.states.ForNode.Level())"),
 			killers: by("./node", "TestCrashWhilePreparing"),
 		},
 		{

@@ -32,11 +32,11 @@ func FileLister(log *logstore.Store, states *statestore.Store) func(context.Cont
 		return flushState(ctx, states, key)
 	}
 	return func(ctx context.Context, group raft.GroupID) ([]filecheck.File, error) {
-		stateFiles, err := states.Files(group)
+		stateFiles, err := states.ForNode.Files(group)
 		if err != nil || group != 0 {
 			return stateFiles, err
 		}
-		logFiles, err := log.Files(ctx, flush)
+		logFiles, err := log.ForNode.Files(ctx, flush)
 		return append(stateFiles, logFiles...), err
 	}
 }

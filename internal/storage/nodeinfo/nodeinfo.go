@@ -1,5 +1,5 @@
-// Package nodeinfo has the types that a node stores in its logstore.Identity. They are stored as JSON, so the names of
-// their fields must not change.
+// Package nodeinfo has the types that only Flotilla's own nodes pass to the Raft library. Archive and Recovery are
+// stored as JSON in a logstore.Identity, so the names of their fields must not change.
 package nodeinfo
 
 import (
@@ -23,4 +23,12 @@ type Archive struct {
 type Recovery struct {
 	Epoch uint64
 	Floor raft.ReplicaID
+}
+
+// KeptLog describes the log entries that an archive needs in order to continue.
+type KeptLog struct {
+	// After maps each group to the last index that the archive has stored. Of any other group it needs the whole log.
+	After map[raft.GroupID]raft.Index
+	// For is how long the entries are kept from now on.
+	For time.Duration
 }

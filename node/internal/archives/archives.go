@@ -86,7 +86,7 @@ type logKeeper struct {
 // KeepLog implements shardkv.Copies.
 func (k logKeeper) KeepLog(q *flotillav1.KeepLogRequest) error {
 	mustSave := k.archives.update(q, time.Now())
-	k.Host.KeepLogs(k.archives.Logs(time.Now()))
+	k.Host.ForNode.KeepLogs(k.archives.Logs(time.Now()))
 	if !mustSave {
 		return nil
 	}
@@ -149,12 +149,12 @@ func locationOf(archive string) string {
 }
 
 // Logs returns the parts of the logs that the archives need.
-func (a *Tracker) Logs(now time.Time) (logs []multiraft.KeptLog) {
+func (a *Tracker) Logs(now time.Time) (logs []nodeinfo.KeptLog) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, tracked := range a.byLocation {
 		if remaining := archiveKeepLogFor - now.Sub(tracked.Heard); remaining > 0 {
-			logs = append(logs, multiraft.KeptLog{After: tracked.lastIndexes, For: min(remaining, archiveKeepLogFor)})
+			logs = append(logs, nodeinfo.KeptLog{After: tracked.lastIndexes, For: min(remaining, archiveKeepLogFor)})
 		}
 	}
 	return logs

@@ -7,7 +7,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/storage/disk"
-	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/internal/storage/nodeinfo"
 )
 
 // TestArchivesAreRemembered checks that a restarted node keeps its whole log for a known
@@ -29,7 +29,7 @@ func TestArchivesAreRemembered(t *testing.T) {
 	restarted := New(tracker.list(), nil /* save */)
 	for elapsed, want := range map[time.Duration]int{0: 1, archiveKeepLogFor - time.Minute: 1, archiveKeepLogFor + time.Minute: 0} {
 		logs := restarted.Logs(began.Add(elapsed))
-		isWrong := func(l multiraft.KeptLog) bool { return l.After != nil || l.For > archiveKeepLogFor-elapsed+time.Second }
+		isWrong := func(l nodeinfo.KeptLog) bool { return l.After != nil || l.For > archiveKeepLogFor-elapsed+time.Second }
 		if len(logs) != want || slices.ContainsFunc(logs, isWrong) {
 			t.Errorf("%v after the restart, the kept logs are %v, want %d whole ones", elapsed, logs, want)
 		}

@@ -112,7 +112,7 @@ func (f *Follower) Apply(ctx context.Context, m *shardmap.Map) (mustRetry bool) 
 		mustRetry = true
 	}
 	for _, key := range f.localReplicas(host) {
-		if _, exists := m.Group(key.Group); !exists && host.Followed(key.Group) {
+		if _, exists := m.Group(key.Group); !exists && host.ForNode.Followed(key.Group) {
 			mustRetry = true // A backup still has to read the end of the log.
 		} else if !assigned[key] && f.removeUnassigned(ctx, host, key) != nil {
 			mustRetry = true

@@ -60,7 +60,7 @@ func (g *Groups) Update(host *multiraft.Host, level disk.Level) {
 	g.options.Peers.TellDiskFull(uint32(level))
 	g.isScarce.Store(level != disk.SpaceAmple || g.othersLackSpace())
 	host.SpareRoom(level != disk.SpaceAmple)
-	host.ArchiveLogMax(g.options.ArchiveLogMax(g.options.Disk.space.Size()))
+	host.ForNode.ArchiveLogMax(g.options.ArchiveLogMax(g.options.Disk.space.Size()))
 	host.NoRoom(level == disk.SpaceExhausted)
 	if now := time.Now(); level != disk.SpaceAmple && now.Sub(g.handedOverAt) >= handOverEvery {
 		g.handedOverAt = now

@@ -92,7 +92,7 @@ func (o Options) openWithNewFormat(identity logstore.Identity, formatErr error) 
 	if isOwn, _ := datadir.CheckOwner(fs, dir, identity.RandomID); !isOwn {
 		return nil, formatErr
 	}
-	if err := disk.RestoreFormat(fs, dir, disk.StateStore, o.Log.Level()); err != nil {
+	if err := disk.RestoreFormat(fs, dir, disk.StateStore, o.Log.ForNode.Level()); err != nil {
 		return nil, errors.Join(formatErr, err)
 	}
 	o.OnProblem(filecheck.Problem{Path: fs.PathJoin(dir, "FORMAT"), Cause: "it was damaged at the start", Repaired: true})
@@ -101,7 +101,7 @@ func (o Options) openWithNewFormat(identity logstore.Identity, formatErr error) 
 
 // awaitWholeReplicas returns nil once other nodes have shown that they can replace the whole state.
 func (o Options) awaitWholeReplicas(ctx context.Context, identity logstore.Identity, damage error) error {
-	if o.Log.Level() < protocol.Level5 {
+	if o.Log.ForNode.Level() < protocol.Level5 {
 		return fmt.Errorf("that needs feature level %d", protocol.Level5)
 	}
 	starts, err := logStarts(o.Log)

@@ -49,7 +49,7 @@ func inWorld(t *testing.T, test func(*world)) {
 			OnFatal: func(err error) { t.Error(err) }})
 		w.must(err)
 		defer func() { w.must(w.store.Close()) }()
-		w.must(w.store.Prepare(protocol.Serving))
+		w.must(w.store.ForNode.Prepare(protocol.Serving))
 		w.replica = w.store.Replica(raft.ReplicaKey{Group: 2, Replica: 1})
 		w.giveBirth()
 		test(w)
