@@ -76,10 +76,10 @@
 // # Moves
 //
 // The sub-command moves measures how fast data moves, what that costs, and what clients notice. The sides run in turn.
-// The side before is the latest release.
+// The side before is the latest release. The table has the medians of three rounds.
 //
-//	make bench-moves
-//	go run . moves -cases same -values 1000 -sides new -rates 200 -mb 300 -profiles DIR
+//	make bench-moves BENCH_FLAGS='-cases growth,drain -values 100,1000'
+//	go run . moves -cases same -values 1000 -sides new -rates 200 -mb 300 -rounds 1 -profiles DIR
 //
 // The cases are:
 //
@@ -90,10 +90,14 @@
 //   - replica: a follower of the only group is replaced by a new replica on a fourth node.
 //   - hot: like same, with 64 callers that send to the moving shard as fast as they can.
 //
-// A move lasts until the old copy is deleted. The results count only the time in which a copy runs or is queued, and not
-// the planner's fixed delays. Rates refer to all keys and values of the cluster, even if only a part of them moves. The
-// CPU time includes that for the clients' requests. A latency counts from when its request was due. A failed request, a
-// wrong record, or an increment that was lost or repeated fails the run.
+// Growth and drains have 300 MB, and two rows. The first ends when each new node stores nine tenths of the mean, or when the
+// drained nodes store nothing. The second ends when the planner rests. "Copied to least" compares the copies of shards that
+// were stored anew with the fewest that any plan needs.
+//
+// A move lasts until the old copy is deleted. The seconds count from the order. All other results count only the time in
+// which a copy runs or is queued, and not the planner's fixed delays. Rates refer to all keys and values of the cluster, even
+// if only a part of them moves. The CPU time includes that for the clients' requests. A latency counts from when its request
+// was due. A failed request, a wrong record, or an increment that was lost or repeated fails the run.
 //
 // # Links
 //

@@ -19,7 +19,7 @@ type moveOptions struct {
 	cases                        []moveCase
 	sides                        []string
 	valueSizes, rates            []int
-	shards                       int
+	shards, rounds               int
 	megabytes                    float64
 	nodeFlags                    []string
 	profileDir                   string
@@ -48,14 +48,18 @@ type moveCase struct {
 	hasPeers bool
 	// dataFactor scales the default amount of data, so that all cases take a similar time.
 	dataFactor float64
+	// megabytes, if set, is the default amount of data instead. With less, the fixed costs of moves would hide the rest.
+	megabytes float64
+	// leastCopied is how much any plan must store anew, as a multiple of the data. It is set if the planner chooses the copies.
+	leastCopied float64
 }
 
 var moveCases = []moveCase{
 	{name: "same", prepare: (*flotillaMover).prepareSameNodes, isOneShard: true, dataFactor: 1},
 	{name: "different", prepare: (*flotillaMover).prepareDifferentNodes, isOneShard: true, hasPeers: true, dataFactor: 1},
-	{name: "growth", prepare: (*flotillaMover).prepareGrowth, dataFactor: 0.5},
-	{name: "drain", prepare: (*flotillaMover).prepareDrainOfThree, dataFactor: 0.5},
-	{name: "drain-one", prepare: (*flotillaMover).prepareDrainOfOne, dataFactor: 0.5},
+	{name: "growth", prepare: (*flotillaMover).prepareGrowth, megabytes: 300, leastCopied: 1.5},
+	{name: "drain", prepare: (*flotillaMover).prepareDrainOfThree, megabytes: 300, leastCopied: 1.5},
+	{name: "drain-one", prepare: (*flotillaMover).prepareDrainOfOne, megabytes: 300, leastCopied: 0.5},
 	{name: "replica", prepare: (*flotillaMover).prepareNewReplica, dataFactor: 2},
 	{name: "hot", prepare: (*flotillaMover).prepareSameNodes, isOneShard: true, isHot: true, dataFactor: 0.25},
 }
@@ -64,12 +68,23 @@ var moveCases = []moveCase{
 type mover interface {
 	// begin orders the move.
 	begin(ctx context.Context) error
-	// poll returns what the system is doing. The stage is empty while it waits without anything to copy.
-	poll(ctx context.Context) (stage string, isDone bool, _ error)
+	// poll returns what the system is doing.
+	poll(ctx context.Context) (moveState, error)
 	// summary describes what has moved so far.
 	summary() string
 	// processes returns the servers that run.
 	processes() servers
+}
+
+// moveState is how far a move has got.
+type moveState struct {
+	// stage is empty while the system waits without anything to copy.
+	stage string
+	// isPlaced is true if the new nodes have their share of the data, or the drained ones have none. The planner may go on.
+	isPlaced bool
+	isDone   bool
+	// copied is how much the planner has had stored anew, as a multiple of the data.
+	copied float64
 }
 
 // runMoves measures how fast data moves, what that costs, and what clients notice. If a run fails, it goes on with the
@@ -86,7 +101,7 @@ func runMoves(ctx context.Context, args []string) error {
 	describeBuilds(os.Stdout, builds)
 	var results []moveResult
 	var errs []error
-	for _, r := range o.runs(builds) {
+	for _, r := range slices.Repeat(o.runs(builds), o.rounds) {
 		began := time.Now()
 		measured, err := r.measure(ctx)
 		for _, result := range measured {
@@ -102,7 +117,7 @@ func runMoves(ctx context.Context, args []string) error {
 			break
 		}
 	}
-	printMoveResults(os.Stdout, results)
+	printMoveResults(os.Stdout, mediansOfMoves(results))
 	return errors.Join(errs...)
 }
 
@@ -115,7 +130,8 @@ func parseMoveOptions(args []string) (o moveOptions, err error) {
 	sides := flags.String("sides", "*", "some of before, new, redis, valkey and stream; the last three run only in the case different")
 	values := flags.String("values", "100,1000,100000", "the sizes of values in bytes")
 	rates := flags.String("rates", "200,0", "the clients' requests a second; cases with more than one shard use only the first")
-	flags.Float64Var(&o.megabytes, "mb", 0, "the size of all keys and values in MB (default: 5 to 300, by case and size of values)")
+	flags.Float64Var(&o.megabytes, "mb", 0, "the size of all keys and values in MB (default: 300 for growth and drains, otherwise 5 to 300)")
+	flags.IntVar(&o.rounds, "rounds", 3, "how often each run is repeated, with a new cluster; the results are the medians")
 	flags.IntVar(&o.shards, "shards", 1024, "the number of shards in the cases growth, drain and replica")
 	nodeFlags := flags.String("node-flags", "", "further `FLAGS` for all Flotilla nodes, separated by spaces")
 	flags.StringVar(&o.profileDir, "profiles", "", "save CPU profiles of Flotilla's nodes as `DIR`/CASE-VALUES-SIDE-RATE-NODE-PIECE.pprof")
@@ -123,8 +139,8 @@ func parseMoveOptions(args []string) (o moveOptions, err error) {
 	if err := flags.Parse(args); err != nil {
 		return o, err
 	}
-	if flags.NArg() > 0 || o.megabytes < 0 || o.timeout <= 0 {
-		return o, errors.New("want only flags, with a positive size and timeout")
+	if flags.NArg() > 0 || o.megabytes < 0 || o.rounds <= 0 || o.timeout <= 0 {
+		return o, errors.New("want only flags, with a positive size, number of rounds and timeout")
 	}
 	o.nodeFlags = strings.Fields(*nodeFlags)
 	var errs [4]error
@@ -187,7 +203,7 @@ func (c moveCase) dataset(valueBytes int, megabytes float64) dataset {
 	// Small values take longer for each byte.
 	recordBytes := len(d.key(0)) + valueBytes
 	defaultMegabytes := c.dataFactor * 150 * float64(recordBytes) / float64(recordBytes+750)
-	d.records = max(1, int(cmp.Or(megabytes, defaultMegabytes)*1e6)/recordBytes)
+	d.records = max(1, int(cmp.Or(megabytes, c.megabytes, defaultMegabytes)*1e6)/recordBytes)
 	return d
 }
 
@@ -222,6 +238,7 @@ func (r moveRun) measure(ctx context.Context) (results []moveResult, err error) 
 		if err := measureStream(dir, r.data, &result); err != nil {
 			return nil, err
 		}
+		result.elapsed = result.took
 		return []moveResult{result}, nil
 	}
 	s := new(system)
@@ -242,11 +259,11 @@ func (r moveRun) measure(ctx context.Context) (results []moveResult, err error) 
 		return nil, err
 	}
 	for _, rate := range r.rates() {
-		result, err := r.measureMove(ctx, m, load, rate)
+		measured, err := r.measureMove(ctx, m, load, rate)
 		if err != nil {
 			return nil, err
 		}
-		results = append(results, result)
+		results = append(results, measured...)
 	}
 	if err := load.check(ctx); err != nil {
 		return nil, err
@@ -254,9 +271,9 @@ func (r moveRun) measure(ctx context.Context) (results []moveResult, err error) 
 	return results, nil
 }
 
-// measureMove moves the data once, while clients send requests at the given rate.
-func (r moveRun) measureMove(ctx context.Context, m mover, load *moveLoad, rate int) (moveResult, error) {
-	result := r.newResult(rate)
+// measureMove moves the data once, while clients send requests at the given rate. Growth and drains have two results: until
+// the data is in place, and until the planner rests.
+func (r moveRun) measureMove(ctx context.Context, m mover, load *moveLoad, rate int) (results []moveResult, _ error) {
 	m.processes().awaitIdle(ctx)
 	ctx, cancel := context.WithTimeout(ctx, r.options.timeout)
 	defer cancel()
@@ -264,24 +281,35 @@ func (r moveRun) measureMove(ctx context.Context, m mover, load *moveLoad, rate 
 	defer stopLoad()
 	undisturbed := load.warmUp(ctx, rate)
 	if err := m.begin(ctx); err != nil {
-		return result, err
+		return nil, err
 	}
 	stopProfiles := func() error { return nil }
 	if f, isFlotilla := m.(*flotillaMover); isFlotilla && r.options.profileDir != "" {
 		stopProfiles = startProfiles(ctx, f.nodes, r.options.profileDir, fmt.Sprintf("%s-%s", r.name(), rateText(rate)))
 	}
-	work, followErr := follow(ctx, m)
+	untilPlaced, untilDone, followErr := follow(ctx, m)
 	requests, loadErr := stopLoad()
 	if err := errors.Join(followErr, loadErr, stopProfiles()); err != nil {
-		return result, err
+		return nil, err
 	}
-	latencies := requests.latenciesDuring(work.periods)
-	result.took, result.cpu, result.bytesWritten, result.p99 = work.periods.total(), work.cpu, work.bytesWritten, p99Of(latencies)
-	result.notes = strings.TrimPrefix(m.summary()+"; "+work.stagesText(), "; ")
-	if r.isHot {
-		rateBefore := float64(len(requests.latenciesDuring(undisturbed))) / undisturbed.total().Seconds()
-		rateMeanwhile := float64(len(latencies)) / result.took.Seconds()
-		result.notes = fmt.Sprintf("keeps %.0f %% of %.0f requests/s; %s", 100*ratio(rateMeanwhile, rateBefore), rateBefore, result.notes)
+	resultOf := func(work moveWork, nameSuffix string) moveResult {
+		result, latencies := r.newResult(rate), requests.latenciesDuring(work.periods)
+		result.caseName += nameSuffix
+		result.took, result.cpu, result.bytesWritten, result.p99 = work.periods.total(), work.cpu, work.bytesWritten, p99Of(latencies)
+		result.elapsed, result.copiedToLeast = work.elapsed, ratio(work.copied, r.leastCopied)
+		result.notes = work.stagesText()
+		if r.isHot {
+			rateBefore := float64(len(requests.latenciesDuring(undisturbed))) / undisturbed.total().Seconds()
+			result.throughput = float64(len(latencies)) / result.took.Seconds()
+			result.notes = fmt.Sprintf("keeps %.0f %% of %.0f requests/s; %s", 100*ratio(result.throughput, rateBefore), rateBefore, result.notes)
+		}
+		return result
 	}
-	return result, nil
+	results = []moveResult{resultOf(untilDone, "")}
+	if r.leastCopied > 0 {
+		results = []moveResult{resultOf(untilPlaced, ""), resultOf(untilDone, ", until rest")}
+	}
+	last := &results[len(results)-1]
+	last.notes = m.summary() + "; " + last.notes
+	return results, nil
 }

@@ -26,13 +26,14 @@ type flotillaMover struct {
 	nodes *processes.Cluster
 	// order begins the move of the case.
 	order func()
-	// mapBefore is the shard map at the beginning of the move.
-	mapBefore *flotillav1.ShardMap
+	// placement begins with the move. isPlaced, if set, decides moveState.isPlaced.
+	placement *placement
+	isPlaced  func() bool
 	// moveID is set if a single shard moves. lastMove is the latest news of that move.
 	moveID   uint64
 	lastMove *flotillav1.Move
-	// nextDryRun is the earliest time at which the planner is asked again whether it has work left.
-	nextDryRun time.Time
+	// nextQuestion is the earliest time at which the planner is asked again whether it has work left.
+	nextQuestion time.Time
 }
 
 func startFlotillaMover(ctx context.Context, r moveRun, dir string, s *system) (mover, *moveLoad, error) {
@@ -146,6 +147,7 @@ func (m *flotillaMover) prepareGrowth(context.Context) error {
 		m.join(3)
 		m.nodes.SetSetting("balancing", "on")
 	}
+	m.isPlaced = func() bool { return m.placement.haveTheirShare([]string{"n4", "n5", "n6"}) }
 	return nil
 }
 
@@ -163,11 +165,8 @@ func (m *flotillaMover) prepareDrain(ctx context.Context, names ...string) error
 	m.nodes.MustRun("group", "add")
 	m.nodes.Settle()
 	m.nodes.SetSetting("groups", "auto")
-	m.order = func() {
-		for _, name := range names {
-			m.nodes.MustRun("node", "drain", name)
-		}
-	}
+	m.order = func() { m.nodes.MustRun(append([]string{"node", "drain"}, names...)...) }
+	m.isPlaced = func() bool { return m.placement.areEmpty(names) }
 	return retry(ctx, "the planner is not at rest", func(ctx context.Context) error { return checkNoStepsLeft(ctx, m.nodes) })
 }
 
@@ -186,7 +185,7 @@ func (m *flotillaMover) prepareNewReplica(context.Context) error {
 }
 
 func (m *flotillaMover) begin(context.Context) error {
-	m.mapBefore = m.nodes.Map()
+	m.placement = newPlacement(m.nodes.Map())
 	m.order()
 	return nil
 }
@@ -199,71 +198,73 @@ func (m *flotillaMover) processes() (all servers) {
 }
 
 // poll repeats its calls if they fail, because the config group may change its leader.
-func (m *flotillaMover) poll(ctx context.Context) (stage string, isDone bool, err error) {
+func (m *flotillaMover) poll(ctx context.Context) (state moveState, err error) {
 	pollOnce := m.pollPlanner
 	if m.moveID != 0 {
 		pollOnce = m.pollShard
 	}
 	err = retry(ctx, "the progress", func(ctx context.Context) (err error) {
-		stage, isDone, err = pollOnce(ctx)
+		state, err = pollOnce(ctx)
 		return err
 	})
-	isFailed := m.moveID != 0 && isDone && (m.lastMove.Phase != "done" || !m.lastMove.Verified)
+	isFailed := m.moveID != 0 && state.isDone && (m.lastMove.Phase != "done" || !m.lastMove.Verified)
 	if isFailed {
-		return "", true, fmt.Errorf("the move has ended as %v", m.lastMove)
+		return state, fmt.Errorf("the move has ended as %v", m.lastMove)
 	}
-	return stage, isDone, err
+	return state, err
 }
 
-func (m *flotillaMover) pollShard(ctx context.Context) (stage string, isDone bool, _ error) {
+func (m *flotillaMover) pollShard(ctx context.Context) (moveState, error) {
 	response, err := m.nodes.ClusterClient(0).ListMoves(ctx, &flotillav1.ListMovesRequest{Brief: true})
 	if err != nil {
-		return "", false, err
+		return moveState{}, err
 	}
 	i := slices.IndexFunc(response.Moves, func(move *flotillav1.Move) bool { return move.Id == m.moveID })
 	if i < 0 {
-		return "", false, errors.New("the move is not listed")
+		return moveState{}, errors.New("the move is not listed")
 	}
 	m.lastMove = response.Moves[i]
 	if m.lastMove.Ended != "" {
-		return "", true, nil
+		return moveState{isDone: true}, nil
 	}
-	return m.lastMove.Phase, false, nil
+	return moveState{stage: m.lastMove.Phase}, nil
 }
 
-func (m *flotillaMover) pollPlanner(ctx context.Context) (stage string, isDone bool, _ error) {
+func (m *flotillaMover) pollPlanner(ctx context.Context) (moveState, error) {
 	admin := m.nodes.ClusterClient(0)
 	moves, err := admin.ListMoves(ctx, &flotillav1.ListMovesRequest{Active: true, Brief: true})
 	if err != nil {
-		return "", false, err
-	}
-	if len(moves.Moves) > 0 || moves.Planned > 0 {
-		return "shards", false, nil
+		return moveState{}, err
 	}
 	shardMap, err := admin.GetMap(ctx, &flotillav1.GetMapRequest{AnyHash: true})
 	if err != nil {
-		return "", false, err
+		return moveState{}, err
 	}
-	for _, g := range shardMap.Groups {
-		if slices.ContainsFunc(g.Members, func(member *flotillav1.GroupMember) bool { return member.Learner }) {
-			return "only replicas", false, nil
-		}
+	m.placement.observe(shardMap)
+	state := moveState{isPlaced: m.isPlaced != nil && m.isPlaced(), copied: m.placement.copied()}
+	hasLearner := func(g *flotillav1.Group) bool {
+		return slices.ContainsFunc(g.Members, (*flotillav1.GroupMember).GetLearner)
 	}
-	if shardMap.Revision == m.mapBefore.Revision || time.Now().Before(m.nextDryRun) {
-		return "", false, nil
+	switch {
+	case len(moves.Moves) > 0 || moves.Planned > 0:
+		state.stage = "shards"
+	case slices.ContainsFunc(shardMap.Groups, hasLearner):
+		state.stage = "only replicas"
+	case state.copied > 0 && time.Now().After(m.nextQuestion):
+		// This is the question of "flotilla move wait --balanced". It costs much more than the other calls.
+		m.nextQuestion = time.Now().Add(500 * time.Millisecond)
+		var queue *flotillav1.ListCopiesResponse
+		queue, err = flotillav1.NewCopiesClient(m.nodes.Conn(0)).ListCopies(ctx, &flotillav1.ListCopiesRequest{Confirm: true, Limit: 1})
+		state.isDone = queue.GetBalanced()
 	}
-	// A dry run costs much more than the other calls.
-	m.nextDryRun = time.Now().Add(time.Second)
-	response, err := admin.ChangeCluster(ctx, &flotillav1.ChangeClusterRequest{DryRun: true})
-	foresight := response.GetForesight()
-	return "", err == nil && len(foresight.GetShards())+len(foresight.GetReplicas()) == 0, err
+	return state, err
 }
 
 func (m *flotillaMover) summary() string {
 	if m.moveID != 0 {
 		return fmt.Sprintf("pause %.0f ms", float64(m.lastMove.PauseUs)/1000)
 	}
-	before, after := m.mapBefore, m.nodes.Map()
+	before, after := m.placement.first, m.nodes.Map()
 	shards := 0
 	for shard, assignment := range after.Shards {
 		if assignment.Group != before.Shards[shard].Group {
@@ -285,5 +286,12 @@ func (m *flotillaMover) summary() string {
 			}
 		}
 	}
-	return fmt.Sprintf("%d to %d groups, %d shards and %d replicas moved", len(before.Groups)-1, len(after.Groups)-1, shards, replicas)
+	leaders := make(map[uint64]bool)
+	for _, g := range m.nodes.Status().Groups {
+		if g.Id >= firstGroup && g.LeaderNode != 0 {
+			leaders[g.LeaderNode] = true
+		}
+	}
+	return fmt.Sprintf("%d to %d groups, %d shards and %d replicas moved, %d nodes lead",
+		len(before.Groups)-1, len(after.Groups)-1, shards, replicas, len(leaders))
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -55,6 +56,9 @@ type moveWork struct {
 	// stages lists the stages in the order of their first appearance.
 	stages     []string
 	stageTimes map[string]time.Duration
+	// elapsed is the whole time since the order, with the planner's waits. copied is as in moveState.
+	elapsed time.Duration
+	copied  float64
 }
 
 // add counts the time between two samples, unless the system had nothing to copy at either of them.
@@ -86,36 +90,41 @@ func (w *moveWork) stagesText() string {
 	return strings.Join(texts, ", ")
 }
 
-// follow samples a system until its move is done.
-func follow(ctx context.Context, m mover) (work moveWork, _ error) {
+// follow samples a system until its move is done. It also returns the part of the work until moveState.isPlaced.
+func follow(ctx context.Context, m mover) (untilPlaced, work moveWork, _ error) {
 	// The pause between samples grows with the time, so that they cost little and are still exact to a few percent.
 	const pauseMin, pauseMax, pauseDivisor = 20 * time.Millisecond, 200 * time.Millisecond, 40
 	previous, err := sampleMove(m.processes(), "" /* stage */)
 	if err != nil {
-		return work, err
+		return untilPlaced, work, err
 	}
-	reports := time.Tick(20 * time.Second)
+	began, reports := previous.at, time.Tick(20*time.Second)
 	for {
-		stage, isDone, err := m.poll(ctx)
+		state, err := m.poll(ctx)
 		if err != nil {
-			return work, err
+			return untilPlaced, work, err
 		}
 		select {
 		case <-reports:
 			fmt.Fprintf(os.Stderr, "so far: %s; %s\n", m.summary(), work.stagesText())
 		default:
 		}
-		sample, err := sampleMove(m.processes(), stage)
+		sample, err := sampleMove(m.processes(), state.stage)
 		if err != nil {
-			return work, err
+			return untilPlaced, work, err
 		}
 		work.add(previous, sample)
 		previous = sample
-		if isDone {
-			return work, nil
+		work.elapsed, work.copied = sample.at.Sub(began), state.copied
+		if untilPlaced.elapsed == 0 && (state.isPlaced || state.isDone) {
+			untilPlaced = work
+			untilPlaced.stageTimes = maps.Clone(work.stageTimes)
+		}
+		if state.isDone {
+			return untilPlaced, work, nil
 		}
 		if err := sleep(ctx, min(max(work.periods.total()/pauseDivisor, pauseMin), pauseMax)); err != nil {
-			return work, fmt.Errorf("the move has not ended (%s): %w", work.stagesText(), err)
+			return untilPlaced, work, fmt.Errorf("the move has not ended (%s): %w", work.stagesText(), err)
 		}
 	}
 }

@@ -126,21 +126,21 @@ func (m *redisMover) begin(ctx context.Context) error {
 
 // poll regards the move as done when all servers of the target have the keys, and none of the source has. The two then
 // change their roles for the next move.
-func (m *redisMover) poll(ctx context.Context) (stage string, isDone bool, _ error) {
+func (m *redisMover) poll(ctx context.Context) (moveState, error) {
 	for i := range m.source {
 		arrived, err := m.target[i].ClusterCountKeysInSlot(ctx, m.slot).Result()
 		if err != nil || arrived < int64(m.records) {
-			return "copying", false, err
+			return moveState{stage: "copying"}, err
 		}
 	}
 	for _, server := range m.source {
 		left, err := server.ClusterCountKeysInSlot(ctx, m.slot).Result()
 		if err != nil || left > 0 {
-			return "deleting", false, err
+			return moveState{stage: "deleting"}, err
 		}
 	}
 	m.source, m.target = m.target, m.source
-	return "", true, nil
+	return moveState{isDone: true}, nil
 }
 
 func (m *redisMover) summary() string { return "in memory, not verified" }

@@ -21,12 +21,50 @@ type moveResult struct {
 	moveRow
 	side string
 	// bytes is the size of all keys and values, also of those that did not have to move.
-	bytes        int
-	took, cpu    time.Duration
-	bytesWritten int64
+	bytes int
+	// elapsed is the whole time since the order. took is the part in which something was copied.
+	elapsed, took, cpu time.Duration
+	bytesWritten       int64
+	// copiedToLeast is what was stored anew, as a multiple of moveCase.leastCopied. It is 0 if the case has none.
+	copiedToLeast float64
 	// p99 is 0 if there were no clients.
-	p99   time.Duration
-	notes string
+	p99 time.Duration
+	// throughput is the requests a second at full load, and otherwise 0.
+	throughput float64
+	notes      string
+}
+
+// mediansOfMoves returns one result for each row and side, with the median of each figure, and the notes of a middle round.
+func mediansOfMoves(results []moveResult) (medians []moveResult) {
+	for len(results) > 0 {
+		var rounds, others []moveResult
+		for _, r := range results {
+			if r.moveRow == results[0].moveRow && r.side == results[0].side {
+				rounds = append(rounds, r)
+			} else {
+				others = append(others, r)
+			}
+		}
+		slices.SortFunc(rounds, func(a, b moveResult) int { return cmp.Compare(a.elapsed, b.elapsed) })
+		m := rounds[len(rounds)/2]
+		m.elapsed = medianBy(rounds, func(r moveResult) time.Duration { return r.elapsed })
+		m.took = medianBy(rounds, func(r moveResult) time.Duration { return r.took })
+		m.cpu = medianBy(rounds, func(r moveResult) time.Duration { return r.cpu })
+		m.bytesWritten = medianBy(rounds, func(r moveResult) int64 { return r.bytesWritten })
+		m.copiedToLeast = medianBy(rounds, func(r moveResult) float64 { return r.copiedToLeast })
+		m.p99 = medianBy(rounds, func(r moveResult) time.Duration { return r.p99 })
+		m.throughput = medianBy(rounds, func(r moveResult) float64 { return r.throughput })
+		medians, results = append(medians, m), others
+	}
+	return medians
+}
+
+func medianBy[N ~int64 | ~float64](rounds []moveResult, figure func(moveResult) N) N {
+	var values []float64
+	for _, r := range rounds {
+		values = append(values, float64(figure(r)))
+	}
+	return N(medianOfValues(values))
 }
 
 func (r moveResult) megabytesPerSecond() float64 {
@@ -55,9 +93,12 @@ func (r moveResult) cells(baseline *moveResult) []string {
 	}
 	return []string{
 		r.caseName, strconv.Itoa(r.valueBytes), fmt.Sprintf("%.0f", float64(r.bytes)/1e6), rateText(r.rate), r.side,
+		withRatio("%.1f", func(r moveResult) float64 { return r.elapsed.Seconds() }),
 		withRatio("%.1f", moveResult.megabytesPerSecond),
 		withRatio("%.0f", moveResult.cpuSecondsPerGigabyte),
 		withRatio("%.1f", func(r moveResult) float64 { return r.p99.Seconds() * 1000 }),
+		withRatio("%.0f", func(r moveResult) float64 { return r.throughput }),
+		formatOrDash("%.2f", r.copiedToLeast),
 		fmt.Sprintf("%.1f", float64(r.bytesWritten)/float64(r.bytes)),
 		r.notes,
 	}
@@ -78,6 +119,7 @@ func printMoveResults(out io.Writer, results []moveResult) {
 		}
 		lines = append(lines, r.cells(baseline))
 	}
-	printTable(out, "Moves. In parentheses: the ratio to the side before.", []string{"case", "bytes of a value", "MB", "requests/s", "side",
-		"MB/s", "CPU seconds for a GB", "clients' p99 ms", "bytes written and sent for each byte", "notes"}, lines)
+	printTable(out, "Moves, as medians. In parentheses: the ratio to the side before.", []string{"case", "bytes of a value", "MB", "requests/s", "side",
+		"seconds", "MB/s while copying", "CPU seconds for a GB", "clients' p99 ms", "requests/s at full load", "copied to least",
+		"bytes written and sent for each byte", "notes"}, lines)
 }
