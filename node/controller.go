@@ -36,7 +36,7 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		ConnectionRefusals: n.servers.refusedConnections,
 		SpaceRefusals:      n.groupSpace.RefusedWrites,
 		ArchivesOverdue:    n.archives.Overdue,
-		InVirtualTime:      n.options.isSimulated() && n.options.Clock != nil,
+		InVirtualTime:      n.options.isInVirtualTime(),
 	})
 	return shardctrler.Options{
 		Before: identity.Before,

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"runtime"
 	"strings"
 	"syscall"
 	"time"
@@ -190,6 +191,9 @@ func (n *Node) open() error {
 	if n.options.Zone != "" {
 		n.logger.Info("compression of messages to other zones", traffic.CompressionVariable, compression)
 	}
+	if !n.options.isInVirtualTime() {
+		n.pacer.Machine = n.machine
+	}
 	n.metrics = metrics.New()
 	if n.options.TLS.Given() {
 		certificates, err := n.listeners.loadTLS(n.options)
@@ -221,6 +225,19 @@ func (n *Node) open() error {
 	}
 	n.openServices(identity)
 	return n.startReplicas(identity, func() error { return n.startServers(files.ClientLimits) })
+}
+
+// machine returns the processors that the node shares with its neighbors.
+func (n *Node) machine() pace.Machine {
+	cores, millicores := n.options.Cores, n.options.Millicores
+	if n.options.CPU != nil {
+		cores, millicores = n.options.CPU()
+	}
+	if cores == 0 {
+		cores = runtime.GOMAXPROCS(0)
+	}
+	millicores = min(1000*cores, cmp.Or(millicores, 1000*cores))
+	return pace.Machine{Cores: float64(millicores) / 1000, Nodes: max(n.options.SharedBy, n.traffic.NodesOnMachine())}
 }
 
 // openNetwork opens the parts that reach other nodes, and those that need only their pings.

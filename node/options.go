@@ -103,13 +103,13 @@ type Options struct {
 	// OpenFiles is how many files and connections the node may have open. Nodes in one
 	// process share the limit of the process. Zero means the whole limit.
 	OpenFiles int
-	// Cores is how many cores the node may use. The planner takes it into account. Zero
-	// means GOMAXPROCS.
+	// Cores is how many cores the node may use. The planner and the pace of background work take it into
+	// account. Zero means GOMAXPROCS.
 	Cores int
-	// Millicores limits the cores that the planner counts on, in thousandths of a core. It does not slow the node down.
+	// Millicores limits the cores that they count on, in thousandths of a core. It does not slow requests down.
 	// Zero means no limit.
 	Millicores int
-	// CPU returns what the planner counts on instead of Cores and Millicores, if these can change while the node runs.
+	// CPU returns what they count on instead of Cores and Millicores, if these can change while the node runs.
 	// It must not block, and may be nil.
 	CPU func() (cores, millicores int)
 	// Logger may be nil, which disables logging.
@@ -142,6 +142,9 @@ func (o *Options) isSimulated() bool {
 	_, isPlug := o.Network.(*plug.Plug)
 	return o.Network != nil && !isPlug
 }
+
+// isInVirtualTime reports whether the node's clock is simulated too, so that its work takes no time.
+func (o *Options) isInVirtualTime() bool { return o.isSimulated() && o.Clock != nil }
 
 // CacheBytesDefault is a reasonable size for NewCache. If Options.Cache is nil, the caches follow Options.Memory instead.
 const CacheBytesDefault = 256 << 20

@@ -23,7 +23,7 @@ func (c *Controller) addOwnHealth(r *flotillav1.NodeReport) {
 	}
 	if c.options.Pacer != nil {
 		stats := c.options.Pacer.Stats()
-		r.BackgroundLimit, r.BackgroundSlowed = int64(stats.Limit), stats.IsSlowed
+		r.BackgroundLimit, r.BackgroundSlowed = int64(stats.MovesLimit), stats.IsSlowed
 	}
 	r.RateLimited = c.options.IsRateLimited != nil && c.options.IsRateLimited()
 	if r.Vitals != nil {

@@ -7,12 +7,19 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/cost"
 	"github.com/flotilla-kv/flotilla/internal/base/stopwatch"
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
+	"github.com/flotilla-kv/flotilla/internal/flow/pace"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/reads"
 )
 
 // This file charges the processor time of programs (Redis commands and scripts) and scans to their shards, for balancing the
 // load, and to their client's connection. Package batches times programs, and this file scans. No time enters the log.
+// The node's pacer learns the whole cost of requests, because background work gets a part of the time that they leave.
+
+// noteCost tells the pacer the fixed cost of some operations and their data.
+func noteCost(pacer *pace.Pacer, operations, bytes int) {
+	pacer.NoteCost(time.Duration(cost.Micros(uint64(operations), uint64(bytes), 0 /* timedMicros */)) * time.Microsecond)
+}
 
 // Charge implements batches.Account.
 func (c *call) Charge(command int, shard shardmap.ShardID, used time.Duration) {
@@ -26,6 +33,7 @@ func (c *call) Charge(command int, shard shardmap.ShardID, used time.Duration) {
 
 // chargeOwner charges the client's connection. If that is at another node, the response reports the time to that node.
 func (c *call) chargeOwner(owner admit.Tag, used time.Duration) {
+	c.server.options.Pacer.NoteCost(used)
 	switch {
 	case c.origin.isClient():
 		admit.CountTime(c.origin.client, used)

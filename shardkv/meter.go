@@ -122,14 +122,15 @@ func decay(d time.Duration) float64 { return math.Exp(-float64(d) / float64(mete
 // correct from the first step on.
 func (m *meter) totalWeight() float64 { return max(1-decay(m.computedAt.Sub(m.since)), 1e-9) }
 
-// count counts a request and its size. The size of the response is counted by countRead.
-func (m *meter) count(r *requests.Request, sharding shardmap.Sharding) {
+// count counts a request and its size, and returns the number of its operations. The size of the response is counted by
+// countRead.
+func (m *meter) count(r *requests.Request, sharding shardmap.Sharding) (operations int) {
 	shardCount := sharding.Shards
 	switch kind := measureOf(r); {
 	case r.Frame != nil:
-		m.countFrame(r, shardCount, kind)
+		return m.countFrame(r, shardCount, kind)
 	case r.Txn != nil:
-		m.countTxn(r.Txn, shardCount, kind)
+		return m.countTxn(r.Txn, shardCount, kind)
 	case r.Program != nil:
 		// Each key that the program names counts as an operation.
 		bytes := r.Bytes
@@ -137,12 +138,14 @@ func (m *meter) count(r *requests.Request, sharding shardmap.Sharding) {
 			m.add(sharding.Shard(key), shardCount, kind, []machine.Op{{Key: key}}, bytes)
 			bytes = 0
 		}
+		return len(r.Program.Keys)
 	case r.Spread != nil:
 		for i, position := range r.Spread {
 			m.add(position.Shard, shardCount, kind, r.Read.Ops[i:i+1], len(r.Read.Ops[i].Key))
 		}
 	case r.Write != nil:
 		m.add(r.Shard, shardCount, kind, r.Write.Ops, r.Bytes)
+		return len(r.Write.Ops)
 	case r.FurtherShards != nil && r.FurtherShards.Merge != flotillav1.FurtherShards_MERGE_NEVER:
 		// The request's own shard is always the lowest one, and would look hot. So the further shards take turns.
 		shards := r.FurtherShards.Shards
@@ -150,6 +153,7 @@ func (m *meter) count(r *requests.Request, sharding shardmap.Sharding) {
 	default:
 		m.add(r.Shard, shardCount, kind, r.Read.Ops, r.Bytes)
 	}
+	return len(r.Read.Ops)
 }
 
 // add counts operations in one shard.
@@ -171,7 +175,7 @@ func (m *meter) add(shard shardmap.ShardID, shardCount int, kind measure, ops []
 }
 
 // countFrame counts the commands of a frame, each as an operation on its first key.
-func (m *meter) countFrame(r *requests.Request, shardCount int, kind measure) {
+func (m *meter) countFrame(r *requests.Request, shardCount int, kind measure) (operations int) {
 	var firstOp frame.Op
 	var ops [1]machine.Op
 	for i, c := range frame.Commands(r.Frame.Commands) {
@@ -182,25 +186,31 @@ func (m *meter) countFrame(r *requests.Request, shardCount int, kind measure) {
 			ops[0].Key = keys[0]
 		}
 		m.add(shardmap.ShardID(c.Shard), shardCount, kind, ops[:], len(c.Body))
+		operations++
 	}
+	return operations
 }
 
 // countTxn counts the parts of a transaction, each in its shard.
-func (m *meter) countTxn(t *requests.TxnStep, shardCount int, kind measure) {
+func (m *meter) countTxn(t *requests.TxnStep, shardCount int, kind measure) (operations int) {
 	for _, p := range t.Parts() {
 		size := 0
 		for i := range p.Ops {
 			size += len(p.Ops[i].Key) + len(p.Ops[i].Value)
 		}
 		m.add(p.Shard, shardCount, kind, p.Ops, size)
+		operations += len(p.Ops)
 	}
 	for i := range t.Reads {
 		m.add(t.Reads[i].Shard, shardCount, kind, t.Reads[i].Query.Ops, 0)
+		operations += len(t.Reads[i].Query.Ops)
 	}
+	return operations
 }
 
-// countRead counts what a read has returned. Each key of a merged page also counts as an operation in its shard.
-func (m *meter) countRead(load *reads.Load, shardCount int, isNearby bool) {
+// countRead counts what a read has returned, and returns its size. Each key of a merged page also counts as an operation in
+// its shard.
+func (m *meter) countRead(load *reads.Load, shardCount int, isNearby bool) (bytes int) {
 	kind := readOps
 	if isNearby {
 		kind = localReadOps
@@ -211,7 +221,9 @@ func (m *meter) countRead(load *reads.Load, shardCount int, isNearby bool) {
 		} else if s := m.shard(l.Shard, shardCount); s != nil {
 			s.counts[sizeBytes].Add(uint64(l.Bytes))
 		}
+		bytes += l.Bytes
 	}
+	return bytes
 }
 
 // scramble hashes operation numbers, so that sampling is fair even if clients cycle through

@@ -375,7 +375,8 @@ func encodePing(envelope *flotillav1.Envelope, p ping) *flotillav1.LivenessPing 
 		RttUs:   -1,
 		Leaving: p.leaving, DiskFull: p.diskFull, Finder: p.finderOpen,
 		Pace: uint32(p.requestedPace), Receiving: p.receiving, Watches: p.isWatcher,
-		HasClients: p.work.HasClients, BackgroundLoad: int64(p.work.Load), BackgroundLimit: int64(p.work.Limit),
+		HasClients: p.work.HasClients, SparePermille: uint32(p.work.Spare),
+		BackgroundLoad: int64(p.work.Load), BackgroundLimit: int64(p.work.Limit),
 	}
 	if p.silentPeers != nil {
 		out.Silent = convertIDs[uint64](*p.silentPeers)
@@ -397,7 +398,10 @@ func decodePing(boot uint64, p *flotillav1.LivenessPing) ping {
 		echoBoot: p.GetEchoBoot(), echoSeq: p.GetEchoSeq(), echoDelay: -1, rtt: -1,
 		leaving: p.GetLeaving(), diskFull: p.GetDiskFull(), finderOpen: p.GetFinder(),
 		requestedPace: min(pace(p.GetPace()), paceQuick), receiving: p.GetReceiving(), isWatcher: p.GetWatches(),
-		work: background.Signal{HasClients: p.GetHasClients(), Load: background.Rate(p.GetBackgroundLoad()), Limit: background.Rate(p.GetBackgroundLimit())},
+		work: background.Signal{
+			HasClients: p.GetHasClients(), Spare: background.Spare(p.GetSparePermille()),
+			Load: background.Rate(p.GetBackgroundLoad()), Limit: background.Rate(p.GetBackgroundLimit()),
+		},
 	}
 	if silent := p.GetSilent(); len(silent) > 0 {
 		out.silentPeers = new(convertIDs[raft.NodeID](silent))

@@ -2859,8 +2859,8 @@ type NodeReport struct {
 	Progress *CopyProgress `protobuf:"bytes,53,opt,name=progress,proto3" json:"progress,omitempty"`
 	// map_revision is the revision of the shard map that the node obeys.
 	MapRevision uint64 `protobuf:"varint,110,opt,name=map_revision,json=mapRevision,proto3" json:"map_revision,omitempty"`
-	// background_limit is the rate of the background work that the node accepts now. Its unit is the work of reading one
-	// byte a second. Zero means no limit.
+	// background_limit is the rate of the background work that the node accepts now, without its floor in processor time.
+	// Its unit is the work of reading one byte a second. Zero means no limit.
 	BackgroundLimit int64 `protobuf:"varint,111,opt,name=background_limit,json=backgroundLimit,proto3" json:"background_limit,omitempty"`
 	// background_slowed is true if background work on the node has paused for clients in the last seconds.
 	BackgroundSlowed bool `protobuf:"varint,112,opt,name=background_slowed,json=backgroundSlowed,proto3" json:"background_slowed,omitempty"`

@@ -1131,8 +1131,11 @@ type LivenessPing struct {
 	BackgroundLoad int64 `protobuf:"varint,17,opt,name=background_load,json=backgroundLoad,proto3" json:"background_load,omitempty"`
 	// background_limit is the rate of the background work that the receiver may cause at the sender. Zero means no limit.
 	BackgroundLimit int64 `protobuf:"varint,18,opt,name=background_limit,json=backgroundLimit,proto3" json:"background_limit,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// spare_permille is the part of the sender's processor time that its requests leave, if has_clients is true. A node
+	// that does not send it counts as fully loaded.
+	SparePermille uint32 `protobuf:"varint,19,opt,name=spare_permille,json=sparePermille,proto3" json:"spare_permille,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LivenessPing) Reset() {
@@ -1287,6 +1290,13 @@ func (x *LivenessPing) GetBackgroundLoad() int64 {
 func (x *LivenessPing) GetBackgroundLimit() int64 {
 	if x != nil {
 		return x.BackgroundLimit
+	}
+	return 0
+}
+
+func (x *LivenessPing) GetSparePermille() uint32 {
+	if x != nil {
+		return x.SparePermille
 	}
 	return 0
 }
@@ -1707,7 +1717,7 @@ const file_flotilla_v1_raft_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\"6\n" +
 	"\x0eReadIndexReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\x04R\x05index\"\xbe\x04\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\"\xe5\x04\n" +
 	"\fLivenessPing\x121\n" +
 	"\benvelope\x18\x01 \x01(\v2\x15.flotilla.v1.EnvelopeR\benvelope\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x19\n" +
@@ -1728,7 +1738,8 @@ const file_flotilla_v1_raft_proto_rawDesc = "" +
 	"\vhas_clients\x18\x10 \x01(\bR\n" +
 	"hasClients\x12'\n" +
 	"\x0fbackground_load\x18\x11 \x01(\x03R\x0ebackgroundLoad\x12)\n" +
-	"\x10background_limit\x18\x12 \x01(\x03R\x0fbackgroundLimit\"*\n" +
+	"\x10background_limit\x18\x12 \x01(\x03R\x0fbackgroundLimit\x12%\n" +
+	"\x0espare_permille\x18\x13 \x01(\rR\rsparePermille\"*\n" +
 	"\x0eLivenessRoster\x12\x18\n" +
 	"\aserving\x18\x01 \x03(\x04R\aserving\"\x87\x02\n" +
 	"\rSnapshotChunk\x121\n" +

@@ -1037,6 +1037,13 @@ func (m *LivenessPing) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.SparePermille != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.SparePermille))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0x98
+	}
 	if m.BackgroundLimit != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.BackgroundLimit))
 		i--
@@ -2088,6 +2095,9 @@ func (m *LivenessPing) SizeVT() (n int) {
 	}
 	if m.BackgroundLimit != 0 {
 		n += 2 + protohelpers.SizeOfVarint(uint64(m.BackgroundLimit))
+	}
+	if m.SparePermille != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.SparePermille))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -4918,6 +4928,25 @@ func (m *LivenessPing) unmarshalVTUnsafeDepth(dAtA []byte, dEpTh int) error {
 				b := dAtA[iNdEx]
 				iNdEx++
 				m.BackgroundLimit |= int64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 19:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field SparePermille", wireType)
+			}
+			m.SparePermille = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.SparePermille |= uint32(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}

@@ -30,6 +30,8 @@ const (
 type Signal struct {
 	// HasClients is true if the sender has recently served a request.
 	HasClients bool
+	// Spare is what the sender's own requests leave, if HasClients is true. Nodes of 0.8.0 send zero.
+	Spare Spare
 	// Load is the rate of the work that the sender causes at the receiver. Here, zero means none.
 	Load Rate
 	// Limit is the rate of the work that the receiver may cause at the sender.
@@ -89,6 +91,7 @@ func (p *peer) current(now time.Time) Signal {
 type budget struct {
 	controller controller
 	floors     copyFloors
+	requests   requestLoad
 	own        account
 	peers      map[raft.NodeID]*peer
 	// requestAt is when this node last served a request. peerClientsAt is when a peer last said that it has clients. Those
@@ -125,7 +128,8 @@ func (b *budget) limitFor(now time.Time, load Rate) Rate {
 	if load == 0 {
 		sharers++
 	}
-	return max(b.controller.rate/Rate(max(sharers, 1)), b.controller.rate-max(b.used()-load, 0))
+	limit := b.controller.limit()
+	return max(limit/Rate(max(sharers, 1)), limit-max(b.used()-load, 0))
 }
 
 // spend books work on this node and on each of some others. It returns how long the work must wait.
@@ -165,7 +169,7 @@ func (b *budget) hear(now time.Time, from raft.NodeID, s Signal) {
 		b.peerClientsAt = now
 	}
 	p := b.peer(from)
-	p.signal = Signal{HasClients: s.HasClients, Load: min(max(s.Load, 0), rateMax), Limit: min(max(s.Limit, 0), rateMax)}
+	p.signal = Signal{HasClients: s.HasClients, Spare: s.Spare, Load: min(max(s.Load, 0), rateMax), Limit: min(max(s.Limit, 0), rateMax)}
 	p.heardAt = now
 }
 
@@ -174,7 +178,11 @@ func (b *budget) signalFor(now time.Time, to raft.NodeID) Signal {
 	if p := b.peers[to]; p != nil {
 		known = *p
 	}
-	return Signal{HasClients: b.hasOwnClients(now), Load: known.load, Limit: b.limitFor(now, known.current(now).Load)}
+	s := Signal{Load: known.load, Limit: b.limitFor(now, known.current(now).Load)}
+	if b.hasOwnClients(now) {
+		s.HasClients, s.Spare = true, b.requests.spare()
+	}
+	return s
 }
 
 // step updates the loads, completes the sample with them, and lets the controller decide. It reports whether any work is
@@ -193,8 +201,8 @@ func (b *budget) step(now time.Time, s sample) (isActive bool) {
 	s.hasClients, s.used = b.hasClients(now), b.used()
 	b.controller.step(s)
 	if s.used == 0 {
-		// The next work may begin much later, when a high rate is no longer right.
-		b.controller.rate = min(b.controller.rate, startRate)
+		// The next work may begin much later, when a high rate is no longer right, and slow syncs have passed.
+		b.controller.rate, b.controller.disk = min(b.controller.rate, startRate), regulator{}
 	}
 	return s.used > 0
 }

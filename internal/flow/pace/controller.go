@@ -1,6 +1,9 @@
 package pace
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 const (
 	// stepInterval is the time between two steps of the controller.
@@ -36,44 +39,70 @@ type sample struct {
 	syncTime time.Duration
 }
 
-// controller sets the rate of a node's background work, such as copies and backups, so that clients do not suffer. It cuts
-// the rate if goroutines wake up late or syncs of the log are slow, and otherwise raises it. The rate never falls below the
-// constant Floor. The controller reads no clock and does no I/O.
-type controller struct {
-	// rate is the limit while there are clients. It is at least Floor.
+// regulator is a rate that falls quickly under strain, and otherwise rises slowly.
+type regulator struct {
 	rate Rate
-	// usualSync is how long a sync takes without background work, or 0 if that is unknown. Syncs are compared with it, so
-	// a disk that is always slow does not count as overloaded.
-	usualSync time.Duration
 	// hasCut is true if the last step has lowered the rate.
 	hasCut bool
 }
 
-func newController() controller { return controller{rate: startRate} }
-
-// step adjusts the rate. Strain is the measured delay divided by the tolerated one. Above 1 it cuts the rate by a quarter,
-// and above 3 by half, but never in two consecutive steps.
-func (c *controller) step(s sample) {
-	if !s.hasClients {
-		c.rate = startRate
-		return
-	}
-	before := c.rate
+// adjust takes one step. Strain is the measured delay divided by the tolerated one. Above 1 it cuts the rate by a quarter,
+// and above 3 by half, but never in two consecutive steps, and never below Floor.
+func (r *regulator) adjust(strain float64, used Rate) {
+	before := r.rate
 	// A rate that is far above its use has caused no harm, and a cut of it would change nothing.
-	tried := min(c.rate, max(headroom*s.used, c.rate/2))
-	switch strain := max(s.processorStrain(), c.diskStrain(s)); {
-	case strain > 1 && c.hasCut:
+	tried := min(r.rate, max(headroom*used, r.rate/2))
+	switch {
+	case strain > 1 && r.hasCut:
 		// Other nodes learn of a cut with the next ping, and the work that has begun takes some time to end.
 	case strain > 3:
-		c.rate = max(tried/2, Floor)
+		r.rate = max(tried/2, Floor)
 	case strain > 1:
-		c.rate = max(tried-tried/4, Floor)
+		r.rate = max(tried-tried/4, Floor)
 	default:
-		c.rate = min(c.rate+c.rate/risePart, max(c.rate, headroom*s.used, startRate))
+		r.rate = min(r.rate+r.rate/risePart, max(r.rate, headroom*used, startRate))
 	}
-	c.hasCut = c.rate < before
-	// Syncs that are slow even at the floor have another cause, so they become the usual ones.
-	if s.syncTime > 0 && (c.usualSync == 0 || s.syncTime < c.usualSync || c.rate == Floor) {
+	r.hasCut = r.rate < before
+}
+
+// controller sets the rate of a node's background work, such as copies and backups, so that clients do not suffer. Late
+// wake-ups of goroutines cut the rate down to the processor floor, and slow syncs of the log down to the constant Floor.
+// The controller reads no clock and does no I/O.
+type controller struct {
+	// The regulator follows both signs of strain, and ignores the processor floor. Its rate is at least Floor.
+	regulator
+	// processorFloor is the rate that the processors can spare; see spare.go.
+	processorFloor Rate
+	// disk replaces processorFloor while slow syncs hold it down. Otherwise it is zero.
+	disk regulator
+	// usualSync is how long a sync takes without background work, or 0 if that is unknown. Syncs are compared with it, so
+	// a disk that is always slow does not count as overloaded.
+	usualSync time.Duration
+}
+
+func newController() controller { return controller{rate: startRate} }
+
+// limit returns the rate for all background work while there are clients.
+func (c *controller) limit() Rate { return max(c.rate, c.floor()) }
+
+// floor returns as much of the processor floor as the disk allows.
+func (c *controller) floor() Rate {
+	return min(c.processorFloor, cmp.Or(c.disk.rate, c.processorFloor))
+}
+
+// step adjusts the rate.
+func (c *controller) step(s sample) {
+	if !s.hasClients {
+		c.rate, c.disk = startRate, regulator{}
+		return
+	}
+	c.adjust(max(s.processorStrain(), c.diskStrain(s)), s.used)
+	c.disk.rate = c.floor()
+	if c.disk.adjust(c.diskStrain(s), s.used); c.disk.rate >= c.processorFloor {
+		c.disk = regulator{}
+	}
+	// Syncs that are slow even at Floor have another cause, so they become the usual ones.
+	if s.syncTime > 0 && (c.usualSync == 0 || s.syncTime < c.usualSync || c.limit() == Floor) {
 		c.learnSync(s.syncTime)
 	}
 }

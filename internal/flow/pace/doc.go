@@ -14,8 +14,13 @@
 // the rate. Late wake-ups reveal every shortage of processors: the node's own load, other processes on the machine, and
 // a container's quota. The rate never falls below [Floor], so all work ends.
 //
+// Late wake-ups do not say whether clients need the processors. So there is a second floor, in processor time: half of what
+// requests leave of the node's cores; see [Machine]. Work begins at that rate, and only slow syncs take it lower. Under full
+// load nothing is left, and that floor is zero.
+//
 // A move also has a fixed cost, because moving a small shard consists of round trips and syncs, which a count of bytes
-// would miss. The planner gets each node's limit as an input, and uses it to limit the moves that begin.
+// would miss. The planner limits the moves that begin by each node's rate without the second floor, because many small
+// moves at once delay clients by seconds on a busy machine.
 //
 // # A minimum rate for copies
 //
@@ -25,9 +30,9 @@
 // # Work for other nodes
 //
 // A follower cannot delay the entries of a move, because the writes of clients are in the same log. So its leader waits
-// in its place. Nodes exchange a [Signal] with their pings. It says whether the sender has clients, how much work it
-// causes at the receiver, and how much it accepts from the receiver. A node divides its rate among those that cause work
-// on it, including itself.
+// in its place. Nodes exchange a [Signal] with their pings. It says whether the sender has clients, what they leave of its
+// cores, how much work it causes at the receiver, and how much it accepts from the receiver. A node divides its rate among
+// those that cause work on it, including itself.
 //
 // # Cost when idle
 //

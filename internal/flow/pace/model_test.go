@@ -13,6 +13,8 @@ type modelMachine struct {
 	// spareCPU and spareDisk are the rates of background work that clients do not notice.
 	spareCPU, spareDisk Rate
 	syncTime            time.Duration
+	// cores is what the nodes count on. Zero leaves them without a processor floor.
+	cores float64
 	// work is what has been done since the last step.
 	work Cost
 }
@@ -22,6 +24,8 @@ type modelNode struct {
 	budget
 	machine    *modelMachine
 	hasClients bool
+	// requestCost is the cost of the requests in each second.
+	requestCost time.Duration
 }
 
 // modelJob is a job that never runs out of work.
@@ -99,6 +103,7 @@ func (m *model) step() {
 		if n.hasClients {
 			n.requestAt = m.now
 		}
+		n.measureRequests(m.now, n.requestCost/(time.Second/stepInterval), Machine{Cores: n.machine.cores})
 		excess := func(spare Rate) float64 {
 			return max(float64(n.machine.work)/stepInterval.Seconds()/float64(spare)-1, 0) * (0.5 + m.random.Float64())
 		}

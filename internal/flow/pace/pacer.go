@@ -21,8 +21,13 @@ const (
 // Pacer throttles a node's background work, such as copies and backups, while the node has clients. Each job calls Spend for
 // each of its steps, and all share one rate, the budget. Methods may be called concurrently. A nil *Pacer never waits.
 type Pacer struct {
+	// Machine, if set before the first call of a method, gives the rate a floor in processor time. It must be cheap.
+	Machine func() Machine
+
 	// hasRequest is true if a request has arrived since the method lock last looked.
 	hasRequest atomic.Bool
+	// requestCost is the time.Duration that NoteCost has recorded since the budget last measured the requests.
+	requestCost atomic.Int64
 	// wake tells the method Run that work has begun.
 	wake chan struct{}
 
@@ -39,12 +44,19 @@ type Pacer struct {
 // New returns a Pacer. The caller must run its method Run.
 func New() *Pacer { return &Pacer{wake: make(chan struct{}, 1), budget: newBudget()} }
 
-// lock locks the mutex, and returns the time.
+// lock locks the mutex, tells the budget about recent requests, and returns the time.
 func (p *Pacer) lock() time.Time {
+	var machine Machine
+	if p.Machine != nil {
+		machine = p.Machine()
+	}
 	p.mu.Lock()
 	now := time.Now()
 	if p.hasRequest.CompareAndSwap(true, false) {
 		p.budget.requestAt = now
+	}
+	if now.Sub(p.budget.requests.measuredAt) >= requestsInterval {
+		p.budget.measureRequests(now, time.Duration(p.requestCost.Swap(0)), machine)
 	}
 	return now
 }
@@ -98,6 +110,13 @@ func (p *Pacer) NoteRequest() {
 	}
 }
 
+// NoteCost records the cost of some work for clients, as package cost counts it.
+func (p *Pacer) NoteCost(cost time.Duration) {
+	if p != nil && cost > 0 {
+		p.requestCost.Add(int64(cost))
+	}
+}
+
 // NoteSync records how long a sync of the log has taken.
 func (p *Pacer) NoteSync(took time.Duration) {
 	p.mu.Lock()
@@ -137,6 +156,8 @@ func (p *Pacer) Hear(from raft.NodeID, s Signal) {
 type Stats struct {
 	// Limit is the rate for all work on the node, and Used is the rate at which it has recently run.
 	Limit, Used Rate
+	// MovesLimit is Limit without the processor floor. It decides how many moves may run at once.
+	MovesLimit Rate
 	// Waited is the total time in which any work has waited for the budget of this node or of another.
 	Waited time.Duration
 	// IsSlowed is true if work has waited for a noticeable part of the last seconds.
@@ -149,7 +170,7 @@ func (p *Pacer) Stats() Stats {
 	defer p.mu.Unlock()
 	s := Stats{Used: p.budget.used(), Waited: p.waits.total, IsSlowed: p.waits.AreNoticeable(now)}
 	if p.budget.hasClients(now) {
-		s.Limit = p.budget.controller.rate
+		s.Limit, s.MovesLimit = p.budget.controller.limit(), p.budget.controller.rate
 	}
 	return s
 }

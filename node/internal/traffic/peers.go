@@ -30,6 +30,8 @@ type Peers struct {
 	compressor *compression.Compressor
 	counters   counters
 	byAddr     atomic.Pointer[map[string]peer]
+	// nodesOnMachine is the result of NodesOnMachine.
+	nodesOnMachine atomic.Int64
 }
 
 type peer struct {
@@ -56,15 +58,24 @@ func (p *Peers) Update(m *shardmap.Map) {
 	own := p.options
 	isOn := own.Compression != "off"
 	byAddr := make(map[string]peer, len(m.Nodes))
+	var nodesOnMachine int64
 	for _, n := range m.Nodes {
 		if n.State == shardmap.NodeRemoved {
 			continue // Another node may have its address now.
 		}
+		isOnThisMachine := p.isOnThisMachine(n.Addr)
+		if isOnThisMachine {
+			nodesOnMachine++
+		}
 		crossesZones := own.Zone != "" && n.Zone != "" && n.Zone != own.Zone
-		byAddr[n.Addr] = peer{counters: p.counters.ofZone(n.Zone), shouldCompress: isOn && crossesZones && !p.isOnThisMachine(n.Addr)}
+		byAddr[n.Addr] = peer{counters: p.counters.ofZone(n.Zone), shouldCompress: isOn && crossesZones && !isOnThisMachine}
 	}
 	p.byAddr.Store(&byAddr)
+	p.nodesOnMachine.Store(nodesOnMachine)
 }
+
+// NodesOnMachine returns how many nodes of the shard map run on this machine, as far as their addresses show.
+func (p *Peers) NodesOnMachine() int { return int(p.nodesOnMachine.Load()) }
 
 func (p *Peers) isOnThisMachine(addr string) bool {
 	host, _, _ := net.SplitHostPort(addr)
