@@ -246,10 +246,9 @@ func (n *Node) openNetwork(identity logstore.Identity, files openfiles.Shares) (
 	// they are held. The planner gives a node two new replicas at a time, whose snapshots may pause for hours. A third
 	// place is left for the snapshot of a voter.
 	limits := transport.Limits{
-		SnapshotBytesPerSecond: snapshotRateDefault,
-		AllQueuesBytes:         memory.SendQueuesBytes(n.admission.Budget()),
-		SnapshotSendsMax:       2 * pace.ParkedSnapshotsMax,
-		SnapshotReceivesMax:    3,
+		AllQueuesBytes:      memory.SendQueuesBytes(n.admission.Budget()),
+		SnapshotSendsMax:    2 * pace.ParkedSnapshotsMax,
+		SnapshotReceivesMax: 3,
 	}
 	n.transport, err = transport.New(transport.Options{
 		Logger:      n.logger,

@@ -60,18 +60,13 @@ func (n *Node) applySettings(m *shardmap.Map, last *appliedSettings) error {
 	return nil
 }
 
-// snapshotRateDefault limits the bytes a second of all snapshots that a node sends, unless the settings say otherwise.
-const snapshotRateDefault = 256 << 20
-
 // setCopyRates bounds the rate of the snapshots that this node sends, and separately the rate of the shards that it
-// imports. It also applies to running copies. 0 restores a default. maxRate wins over minRate, but its default does not.
+// imports. It also applies to running copies. 0 means no bound. maxRate wins over minRate.
 func (n *Node) setCopyRates(minRate, maxRate int64) {
-	snapshotRate := max(snapshotRateDefault, minRate)
 	if maxRate > 0 {
-		snapshotRate = maxRate
 		minRate = min(minRate, maxRate)
 	}
 	n.pacer.SetMinRate(minRate)
-	n.transport.SetSnapshotRate(int(min(snapshotRate, math.MaxInt)))
+	n.transport.SetSnapshotRate(int(min(maxRate, math.MaxInt)))
 	n.kv.SetCopyRate(maxRate)
 }

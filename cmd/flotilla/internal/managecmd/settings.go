@@ -45,9 +45,8 @@ and does not wait for the copies that follow from it, unless you use --wait.
   groups         auto: the cluster adds and removes groups as nodes and data
                  come and go. fixed: only "flotilla group" does.
   copy-rate      Bytes a second, such as 50MiB, with which a node sends replicas
-                 and with which it takes in shards. default: 256MiB for
-                 replicas, and no limit for shards. Copies also slow down by
-                 themselves for clients.
+                 and with which it takes in shards. default: no limit. Copies
+                 also slow down by themselves for clients.
   copy-min-rate  Bytes a second, such as 50MiB, below which a node does not slow
                  its copies down for clients, whose requests then take longer.
                  A lower copy-rate wins. off: clients come first.
