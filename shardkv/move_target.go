@@ -11,7 +11,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
-	"github.com/flotilla-kv/flotilla/internal/flow/pace"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -145,7 +144,7 @@ func (s *Server) driveImport(host Host, g *group, id moves.ImportID, now time.Ti
 		target.FullDisks = s.options.FullDisks(g.id)
 	}
 	target.IsHeld = s.options.IsMoveHeld != nil && s.options.IsMoveHeld(uint64(id.Move))
-	target.HasClients = s.options.Pacer.Limit(pace.NotACopy) > 0
+	target.IsBusy = s.options.Pacer.IsBusy()
 	target.IsBelowMinRate = s.movePace.isBelowMinRate()
 	target.PageBytes = s.options.Limits.PageBytes
 	target.PacedRate = s.movePace.rate(g.id)

@@ -106,7 +106,7 @@ func TestLeadersOfAMoveAreKilled(t *testing.T) {
 		wait.For(t, "a kill with a full window", func() bool {
 			var loggedBefore []float64
 			for i := range c.Nodes {
-				// Beside clients, the window has only one chunk.
+				// Beside clients, the window may have only one chunk.
 				wait.For(t, "the node has no clients", func() bool { return c.Metric(i, "flotilla_background_limit_bytes_per_second") == 0 })
 				loggedBefore = append(loggedBefore, c.Metric(i, loggedBytesMetric))
 			}

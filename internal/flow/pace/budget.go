@@ -91,9 +91,11 @@ func (p *peer) current(now time.Time) Signal {
 type budget struct {
 	controller controller
 	floors     copyFloors
-	requests   requestLoad
 	own        account
 	peers      map[raft.NodeID]*peer
+	requests   requestLoad
+	// idleFloor is what the processor floor would be if requests took no time.
+	idleFloor Rate
 	// requestAt is when this node last served a request. peerClientsAt is when a peer last said that it has clients. Those
 	// count too, because their writes wait for this node's replicas.
 	requestAt, peerClientsAt time.Time

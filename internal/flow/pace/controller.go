@@ -98,7 +98,12 @@ func (c *controller) step(s sample) {
 	}
 	c.adjust(max(s.processorStrain(), c.diskStrain(s)), s.used)
 	c.disk.rate = c.floor()
-	if c.disk.adjust(c.diskStrain(s), s.used); c.disk.rate >= c.processorFloor {
+	if strain := c.diskStrain(s); strain > 1 {
+		c.disk.adjust(strain, s.used)
+	} else {
+		c.disk.adjust(strain, c.processorFloor) // The floor returns in full, even if less is used.
+	}
+	if c.disk.rate >= c.processorFloor {
 		c.disk = regulator{}
 	}
 	// Syncs that are slow even at Floor have another cause, so they become the usual ones.

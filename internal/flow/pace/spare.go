@@ -58,5 +58,17 @@ func (b *budget) measureRequests(now time.Time, cost time.Duration, m Machine) {
 			spare = min(spare, s.Spare)
 		}
 	}
-	b.controller.processorFloor = Rate(m.Cores / 2 * float64(ratePerCore) * float64(spare) / float64(allSpare))
+	b.idleFloor = Rate(m.Cores / 2 * float64(ratePerCore))
+	b.controller.processorFloor = b.idleFloor * Rate(spare) / Rate(allSpare)
+}
+
+// IsBusy reports whether the node has clients, and their requests or slow syncs have taken at least half of the processor
+// floor. Work should then also avoid bursts.
+func (p *Pacer) IsBusy() bool {
+	if p == nil {
+		return false
+	}
+	now := p.lock()
+	defer p.mu.Unlock()
+	return p.budget.hasClients(now) && p.budget.controller.floor() <= p.budget.idleFloor/2
 }

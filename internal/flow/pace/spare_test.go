@@ -78,10 +78,10 @@ func TestTheProcessorFloorReturnsAfterSlowSyncs(t *testing.T) {
 	c := controller{rate: Floor, processorFloor: ratePerCore, usualSync: time.Millisecond}
 	run := func(steps int, syncTime time.Duration) {
 		for range steps {
-			c.step(sample{elapsed: stepInterval, hasClients: true, used: c.limit(), late: stepInterval, syncTime: syncTime})
+			c.step(sample{elapsed: stepInterval, hasClients: true, used: Floor, late: stepInterval, syncTime: syncTime})
 		}
 	}
-	if run(9, time.Second); c.limit() != Floor {
+	if run(5, time.Second); c.limit() != Floor {
 		t.Errorf("after slow syncs the limit is %d MiB/s", c.limit()>>20)
 	}
 	if run(31, time.Millisecond); c.limit() != ratePerCore {
@@ -112,4 +112,35 @@ func TestAPeakOfRequestsIsForgottenSlowly(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestANodeIsBusyOnceHalfOfTheProcessorFloorIsGone(t *testing.T) {
+	for name, test := range map[string]struct {
+		cores, requests float64
+		syncTime        time.Duration
+		want            bool
+	}{
+		"no clients":         {cores: 2, syncTime: time.Second},
+		"a third is taken":   {cores: 3, requests: 1},
+		"two thirds are":     {cores: 3, requests: 2, want: true},
+		"slow syncs":         {cores: 2, requests: 0.01, syncTime: time.Second, want: true},
+		"an unknown machine": {requests: 0.01, want: true},
+	} {
+		withPacer(t, func(ctx context.Context, t *testing.T, p *Pacer) {
+			p.Machine = func() Machine { return Machine{Cores: test.cores} }
+			p.NoteSync(time.Millisecond)
+			for range 100 {
+				_ = p.Spend(ctx, NotACopy, 1)
+				if test.requests > 0 {
+					p.NoteRequest()
+					p.NoteCost(costOf(test.requests) / 100)
+				}
+				p.NoteSync(test.syncTime)
+				time.Sleep(time.Second / 100)
+			}
+			if got := p.IsBusy(); got != test.want {
+				t.Errorf("%s: got %t", name, got)
+			}
+		})
+	}
 }

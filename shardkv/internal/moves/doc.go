@@ -20,7 +20,7 @@
 //	          (the target reads its stored copy back)                  Verified
 //	DELETE    commits DeleteCopy                                       Done
 //
-// If there are no clients, or the node is below its minimum rate, the target fetches the next page of the first copy
+// If there are few clients, or the node is below its minimum rate, the target fetches the next page of the first copy
 // while up to four chunks are in its log; see window.go. The target measures its round trips with ECHO and a read
 // index; see links.go. If the source is far, one response has many pages; see fetch.go. If the target's majority is far,
 // its log has as many chunks as the link carries, even beside clients. Both also apply to the changes, but not to the

@@ -34,7 +34,7 @@ type copyFigures struct{ bytes, chunks, credit, waitingBytes int }
 func newFarCopy() *farCopy {
 	c := &farCopy{
 		Importer:  NewImporters().Importer(ImportID{}, 0),
-		target:    Target{ImportStatus: importing(machine.Import{Attempt: 1}), Level: protocol.Serving, HasClients: true, ResponseBytes: 1 << 30},
+		target:    Target{ImportStatus: importing(machine.Import{Attempt: 1}), Level: protocol.Serving, IsBusy: true, ResponseBytes: 1 << 30},
 		roundTrip: 60 * time.Millisecond, bytesPerSecond: 25e6, now: time.Unix(1000, 0), events: make(map[int64][]func()),
 	}
 	item := slices.Concat([]byte{'k', 1, 'a', 1}, binary.AppendUvarint(nil, PageBytesDefault), make([]byte, PageBytesDefault))

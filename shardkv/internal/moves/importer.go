@@ -158,8 +158,8 @@ type Target struct {
 	FullDisks string
 	// IsHeld is true if the config group wants the move to wait.
 	IsHeld bool
-	// HasClients is true if the node's background work has to yield to clients.
-	HasClients bool
+	// IsBusy is true if the node has more than a few clients, or has any and a slow disk; see pace.Pacer.IsBusy.
+	IsBusy bool
 	// IsBelowMinRate is true if the node's first copies are slower than the operator has asked for.
 	IsBelowMinRate bool
 	// PageBytes is the size of the pages that the node asks for. 0 means PageBytesDefault.

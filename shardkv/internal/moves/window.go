@@ -66,7 +66,7 @@ func (v *Importer) hasRoomInWindow(target Target) bool {
 	// group may be serving the shard, and speed matters more. Speed also comes first while the copy is slower than the
 	// operator's minimum rate.
 	isHurried := target.IsBelowMinRate && !target.Import.HasAllChunks
-	yields := target.HasClients && target.Import.Attempt == 1 && !isHurried
+	yields := target.IsBusy && target.Import.Attempt == 1 && !isHurried
 	hasRoom := !yields && w.chunks < windowChunksMax && w.bytes < windowBytesMax
 	hasCredit := w.chunks < creditChunksMax && w.bytes < w.credit.within(v.rateShare(target), v.links.chunkTime())
 	return w.chunks == 0 || (!isNodeFull && (hasRoom || hasCredit))

@@ -73,7 +73,7 @@ func TestTheWindowIsBounded(t *testing.T) {
 
 func TestClientsWaitBehindOneChunk(t *testing.T) {
 	p := newPipe(NewImporters(), 0, 100)
-	p.target.HasClients = true
+	p.target.IsBusy = true
 	for range 3 {
 		chunks := p.fill()
 		if len(chunks) != 1 {
