@@ -83,8 +83,8 @@
 //
 // The cases are:
 //
-//   - same and different: one shard moves between two groups on the same three nodes, or on six nodes. With a second
-//     rate, it moves back. Redis, Valkey and the bare stream run in the case different.
+//   - same and different: one shard moves between two groups on the same three nodes, or on six nodes. Redis, Valkey
+//     and the bare stream run in the case different.
 //   - growth: three nodes join a cluster of three with 1,024 shards.
 //   - drain and drain-one: three nodes or one node of six are drained. The second moves only replicas.
 //   - replica: a follower of the only group is replaced by a new replica on a fourth node.

@@ -40,7 +40,7 @@ type moveCase struct {
 	name string
 	// prepare starts and fills a cluster of Flotilla.
 	prepare func(*flotillaMover, context.Context) error
-	// isOneShard is true if all data is in one shard. That shard can move back, so one cluster serves several rates.
+	// isOneShard is true if all data is in one shard. Such a case runs at each of the rates.
 	isOneShard bool
 	// isHot is true if the clients send as fast as they can.
 	isHot bool
@@ -175,15 +175,21 @@ type moveRun struct {
 	// build is set only for Flotilla.
 	build build
 	data  dataset
+	// rate is the clients' requests a second. Each rate gets a new cluster, because the first move of a cluster writes half as
+	// much again as later ones.
+	rate int
 }
 
 // runs lists what the options select. Runs that are compared follow each other, because the machine's speed drifts.
 func (o moveOptions) runs(builds map[string]build) (runs []moveRun) {
 	for _, c := range o.cases {
 		for _, valueBytes := range o.valueSizes {
-			for _, side := range o.sides {
-				if b, isFlotilla := builds[side]; isFlotilla || c.hasPeers {
-					runs = append(runs, moveRun{moveCase: c, options: o, side: side, build: b, data: c.dataset(valueBytes, o.megabytes)})
+			for i, rate := range c.rates(o.rates) {
+				for _, side := range o.sides {
+					isRepeated := side == sideStream && i > 0 // The stream has no clients.
+					if b, isFlotilla := builds[side]; isFlotilla || (c.hasPeers && !isRepeated) {
+						runs = append(runs, moveRun{moveCase: c, options: o, side: side, build: b, data: c.dataset(valueBytes, o.megabytes), rate: rate})
+					}
 				}
 			}
 		}
@@ -208,25 +214,25 @@ func (c moveCase) dataset(valueBytes int, megabytes float64) dataset {
 }
 
 func (r moveRun) name() string {
-	return fmt.Sprintf("%s-%d-%s", r.moveCase.name, r.data.valueBytes, r.side)
+	return fmt.Sprintf("%s-%d-%s-%s", r.moveCase.name, r.data.valueBytes, r.side, rateText(r.rate))
 }
 
-// rates returns the rate of each move of the run.
-func (r moveRun) rates() []int {
+// rates returns those of the given rates at which the case runs.
+func (c moveCase) rates(given []int) []int {
 	switch {
-	case r.isHot:
+	case c.isHot:
 		return []int{fullLoad}
-	case r.isOneShard:
-		return r.options.rates
+	case c.isOneShard:
+		return given
 	}
-	return r.options.rates[:1]
+	return given[:1]
 }
 
 func (r moveRun) newResult(rate int) moveResult {
 	return moveResult{moveRow: moveRow{r.moveCase.name, r.data.valueBytes, rate}, side: r.side, bytes: r.data.bytes()}
 }
 
-// measure starts the side, moves its data once for each rate, and checks the data.
+// measure starts the side, moves its data, and checks the data.
 func (r moveRun) measure(ctx context.Context) (results []moveResult, err error) {
 	dir, err := os.MkdirTemp("", "flotilla-peers-")
 	if err != nil {
@@ -258,12 +264,8 @@ func (r moveRun) measure(ctx context.Context) (results []moveResult, err error) 
 	if err != nil {
 		return nil, err
 	}
-	for _, rate := range r.rates() {
-		measured, err := r.measureMove(ctx, m, load, rate)
-		if err != nil {
-			return nil, err
-		}
-		results = append(results, measured...)
+	if results, err = r.measureMove(ctx, m, load); err != nil {
+		return nil, err
 	}
 	if err := load.check(ctx); err != nil {
 		return nil, err
@@ -271,21 +273,21 @@ func (r moveRun) measure(ctx context.Context) (results []moveResult, err error) 
 	return results, nil
 }
 
-// measureMove moves the data once, while clients send requests at the given rate. Growth and drains have two results: until
-// the data is in place, and until the planner rests.
-func (r moveRun) measureMove(ctx context.Context, m mover, load *moveLoad, rate int) (results []moveResult, _ error) {
+// measureMove moves the data, while clients send requests. Growth and drains have two results: until the data
+// is in place, and until the planner rests.
+func (r moveRun) measureMove(ctx context.Context, m mover, load *moveLoad) (results []moveResult, _ error) {
 	m.processes().awaitIdle(ctx)
 	ctx, cancel := context.WithTimeout(ctx, r.options.timeout)
 	defer cancel()
-	stopLoad := load.start(ctx, rate)
+	stopLoad := load.start(ctx, r.rate)
 	defer stopLoad()
-	undisturbed := load.warmUp(ctx, rate)
+	undisturbed := load.warmUp(ctx, r.rate)
 	if err := m.begin(ctx); err != nil {
 		return nil, err
 	}
 	stopProfiles := func() error { return nil }
 	if f, isFlotilla := m.(*flotillaMover); isFlotilla && r.options.profileDir != "" {
-		stopProfiles = startProfiles(ctx, f.nodes, r.options.profileDir, fmt.Sprintf("%s-%s", r.name(), rateText(rate)))
+		stopProfiles = startProfiles(ctx, f.nodes, r.options.profileDir, r.name())
 	}
 	untilPlaced, untilDone, followErr := follow(ctx, m)
 	requests, loadErr := stopLoad()
@@ -293,7 +295,7 @@ func (r moveRun) measureMove(ctx context.Context, m mover, load *moveLoad, rate 
 		return nil, err
 	}
 	resultOf := func(work moveWork, nameSuffix string) moveResult {
-		result, latencies := r.newResult(rate), requests.latenciesDuring(work.periods)
+		result, latencies := r.newResult(r.rate), requests.latenciesDuring(work.periods)
 		result.caseName += nameSuffix
 		result.took, result.cpu, result.bytesWritten, result.p99 = work.periods.total(), work.cpu, work.bytesWritten, p99Of(latencies)
 		result.elapsed, result.copiedToLeast = work.elapsed, ratio(work.copied, r.leastCopied)

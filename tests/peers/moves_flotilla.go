@@ -34,6 +34,8 @@ type flotillaMover struct {
 	lastMove *flotillav1.Move
 	// nextQuestion is the earliest time at which the planner is asked again whether it has work left.
 	nextQuestion time.Time
+	// lastObstacle is the latest reason that it has given for not resting.
+	lastObstacle string
 }
 
 func startFlotillaMover(ctx context.Context, r moveRun, dir string, s *system) (mover, *moveLoad, error) {
@@ -256,6 +258,9 @@ func (m *flotillaMover) pollPlanner(ctx context.Context) (moveState, error) {
 		var queue *flotillav1.ListCopiesResponse
 		queue, err = flotillav1.NewCopiesClient(m.nodes.Conn(0)).ListCopies(ctx, &flotillav1.ListCopiesRequest{Confirm: true, Limit: 1})
 		state.isDone = queue.GetBalanced()
+		if obstacles := queue.GetObstacles(); len(obstacles) > 0 && !state.isDone {
+			m.lastObstacle = fmt.Sprintf(", last wait %q", obstacles[0].Text)
+		}
 	}
 	return state, err
 }
@@ -292,6 +297,6 @@ func (m *flotillaMover) summary() string {
 			leaders[g.LeaderNode] = true
 		}
 	}
-	return fmt.Sprintf("%d to %d groups, %d shards and %d replicas moved, %d nodes lead",
-		len(before.Groups)-1, len(after.Groups)-1, shards, replicas, len(leaders))
+	return fmt.Sprintf("%d to %d groups, %d shards and %d replicas moved, %d nodes lead%s",
+		len(before.Groups)-1, len(after.Groups)-1, shards, replicas, len(leaders), m.lastObstacle)
 }

@@ -124,8 +124,7 @@ func (m *redisMover) begin(ctx context.Context) error {
 	return m.source[0].Do(ctx, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", m.slot, m.slot, "NODE", id).Err()
 }
 
-// poll regards the move as done when all servers of the target have the keys, and none of the source has. The two then
-// change their roles for the next move.
+// poll regards the move as done when all servers of the target have the keys, and none of the source has.
 func (m *redisMover) poll(ctx context.Context) (moveState, error) {
 	for i := range m.source {
 		arrived, err := m.target[i].ClusterCountKeysInSlot(ctx, m.slot).Result()
@@ -139,7 +138,6 @@ func (m *redisMover) poll(ctx context.Context) (moveState, error) {
 			return moveState{stage: "deleting"}, err
 		}
 	}
-	m.source, m.target = m.target, m.source
 	return moveState{isDone: true}, nil
 }
 
