@@ -246,9 +246,10 @@ func (n *Node) openNetwork(identity logstore.Identity, files openfiles.Shares) (
 	// they are held. The planner gives a node two new replicas at a time, whose snapshots may pause for hours. A third
 	// place is left for the snapshot of a voter.
 	limits := transport.Limits{
-		AllQueuesBytes:      memory.SendQueuesBytes(n.admission.Budget()),
-		SnapshotSendsMax:    2 * pace.ParkedSnapshotsMax,
-		SnapshotReceivesMax: 3,
+		SnapshotBytesPerSecond: -1, // Only the setting copy-rate and the pace limit them.
+		AllQueuesBytes:         memory.SendQueuesBytes(n.admission.Budget()),
+		SnapshotSendsMax:       2 * pace.ParkedSnapshotsMax,
+		SnapshotReceivesMax:    3,
 	}
 	n.transport, err = transport.New(transport.Options{
 		Logger:      n.logger,

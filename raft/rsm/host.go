@@ -159,7 +159,6 @@ func (h *Host) openRaft(creds credentials.TransportCredentials) error {
 		return err
 	}
 	transportOptions := transport.Options{Logger: o.Logger, Credentials: creds, ReuseChunks: true, OnTwin: h.lifetime.fail, Admit: h.peers.checkAdmitted}
-	transportOptions.Limits.SnapshotBytesPerSecond = 256 << 20 // Nothing else makes snapshots yield to the program's clients.
 	if o.Network != nil {
 		transportOptions.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 			return o.Network.DialContext(ctx, "tcp", addr)

@@ -94,8 +94,8 @@ type Limits struct {
 	// further send waits, a further receive is refused (ErrSnapshotBusy).
 	SnapshotSendsMax    int
 	SnapshotReceivesMax int
-	// SnapshotBytesPerSecond limits all outgoing snapshots together. Zero or less
-	// means no limit. Set it if snapshots slow down clients.
+	// SnapshotBytesPerSecond limits all outgoing snapshots together. Default 256 MiB; negative
+	// means no limit. Lower it if snapshots slow down clients.
 	SnapshotBytesPerSecond int
 	// SnapshotWindow fixes how many chunks may be sent but not acknowledged. By default the window follows the link: it has
 	// at least 4 chunks, and grows up to 8 MiB while all snapshots together hold less than a quarter of AllQueuesBytes.
@@ -185,6 +185,7 @@ func (l Limits) withDefaults() Limits {
 	l.BatchBytes = cmp.Or(l.BatchBytes, 1<<20)
 	l.SnapshotSendsMax = cmp.Or(l.SnapshotSendsMax, 2)
 	l.SnapshotReceivesMax = cmp.Or(l.SnapshotReceivesMax, 2)
+	l.SnapshotBytesPerSecond = cmp.Or(l.SnapshotBytesPerSecond, 256<<20)
 	return l
 }
 

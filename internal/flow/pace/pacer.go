@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sys/cpu"
+
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -26,6 +28,8 @@ type Pacer struct {
 
 	// hasRequest is true if a request has arrived since the method lock last looked.
 	hasRequest atomic.Bool
+	// Every request writes requestCost, but only reads hasRequest. So they must not share a cache line.
+	_ cpu.CacheLinePad
 	// requestCost is the time.Duration that NoteCost has recorded since the budget last measured the requests.
 	requestCost atomic.Int64
 	// wake tells the method Run that work has begun.
