@@ -50,12 +50,16 @@ func hasCopy(copies []managecmd.CopyJSON, kind, stage string) bool {
 	return slices.ContainsFunc(copies, func(c managecmd.CopyJSON) bool { return c.Kind == kind && c.Stage == stage })
 }
 
+// Five nodes cannot lead equal parts of six groups. The planner removes one, but only when the nodes have been the same for a while.
 func TestBalancedCountsNodesThatHaveJustJoined(t *testing.T) {
+	const obstacle = "measures sizes and loads"
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.createForGrowth()
+		c.mustRun("group add 3", "settings set groups auto", "move wait --balanced")
+		moves := len(c.listQueue(""))
 		c.joinTwo()
 		c.expect("move wait", exitOK, "")
-		c.await("move list", "in case more nodes join", true /* wantPresent */)
+		c.await("move list", obstacle, true /* wantPresent */)
 		c.expect("move list", exitOK, "forecast")
 		if copies := c.listQueue("--forecast"); !hasCopy(copies, "shard", "forecast") {
 			t.Errorf("--forecast lists %+v, want shards in the forecast", copies)
@@ -63,19 +67,21 @@ func TestBalancedCountsNodesThatHaveJustJoined(t *testing.T) {
 		if copies := c.listQueue("--queue"); len(copies) > 0 {
 			t.Errorf("--queue lists %+v, want nothing before the planner has acted", copies)
 		}
-		c.expect("move list -o json", exitOK, "[]")
-		c.expect("move wait --balanced --timeout 1s", exitFailed, "in case more nodes join")
+		if listed := len(c.listQueue("")); listed != moves {
+			t.Errorf("the JSON without a flag lists %d moves, want only the %d earlier ones", listed, moves)
+		}
+		c.expect("move wait --balanced --timeout 1s", exitFailed, obstacle)
 
 		// The next leader of the config group knows nothing, and its timers start again.
 		waiting, leader := c.startJob("move wait --balanced"), c.Leader(1)
-		waiting.await("in case more nodes join")
+		waiting.await(obstacle)
 		c.Kill(leader)
 		c.Start(leader)
 		if code := waiting.exitCode(); code != exitOK {
 			t.Fatalf("exit %d, want 0", code)
 		}
-		if groups := len(c.Map().Groups) - 1; groups < len(c.Nodes) {
-			t.Errorf("there are %d groups, want at least one for each node", groups)
+		if groups := len(c.Map().Groups) - 1; groups != len(c.Nodes) {
+			t.Errorf("there are %d groups, want one for each node", groups)
 		}
 		c.expectRest()
 		c.expect("move list", exitOK, goal.BalancedText)

@@ -37,7 +37,7 @@ func TestDevRegroupsAndRepairs(t *testing.T) {
 		follow("dev add")
 	}
 	began := time.Now()
-	wait.For(t, "each of the six nodes can lead two data groups", func() bool { return len(d.Map().Groups) > 2*6 })
+	wait.For(t, "each of the six nodes can lead a data group", func() bool { return len(d.Map().Groups) > 6 })
 	t.Logf("the groups were added after %v", time.Since(began).Round(time.Second))
 
 	lost := d.ID(1)

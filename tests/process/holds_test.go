@@ -158,7 +158,7 @@ func hasVoterOn(m *flotillav1.ShardMap, group, node uint64) bool {
 // TestPlannedMovesAreStopped stops the moves of a growing cluster in three ways.
 func TestPlannedMovesAreStopped(t *testing.T) {
 	// Dozens of small moves may run at once, and each step needs further ones that wait.
-	c := processes.Bootstrap(t, 3, cluster.Shape{Shards: 256})
+	c := processes.Bootstrap(t, 3, cluster.Shape{Shards: 512})
 	c.SetSetting("groups", "auto")
 	data := rows{count: 100_000, seed: 1, isStarved: true}
 	data.load(t, c.RESP(0))

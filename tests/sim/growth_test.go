@@ -228,16 +228,16 @@ func growAndShrink(t *testing.T, seed uint64) {
 		g.waitUntil("the moves have ended", func() bool { return len(g.state().Groups) == groups+1 && g.pendingMove() == "" })
 	}
 	g.join(3)
-	crashUntilGroups(12)
-	for _, n := range g.nodes[3:] {
-		g.waitUntil("the node is being drained", func() bool {
-			g.propose(ctrltest.DrainNode{Node: n.id})
-			return g.state().Nodes[n.id-1].Drain
-		})
-	}
+	crashUntilGroups(6)
+	last := g.nodes[5]
+	g.waitUntil("the node is drained", func() bool {
+		g.propose(ctrltest.DrainNode{Node: last.id})
+		return !slices.ContainsFunc(g.state().Groups, func(group ctrltest.Group) bool { return group.HasMember(last.id) })
+	})
+	g.lose(last)
 	g.waitUntil("groups leave", func() bool {
 		return slices.ContainsFunc(g.state().Groups, func(g ctrltest.Group) bool { return g.Leaving })
 	})
-	crashUntilGroups(6)
+	crashUntilGroups(5)
 	g.finish()
 }

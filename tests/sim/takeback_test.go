@@ -41,7 +41,7 @@ func growAndTakeBack(t *testing.T, seed uint64) {
 	}
 	g.waitUntil("groups are removed", func() bool {
 		g.propose(drain)
-		return len(g.state().Groups)-1 < 12 || hasLeavingGroup()
+		return len(g.state().Groups)-1 == 4 || hasLeavingGroup()
 	})
 	g.hardware.dropsPull = nil
 	// pendingMove finds nothing while the config group has no leader.
@@ -56,8 +56,8 @@ func growAndTakeBack(t *testing.T, seed uint64) {
 		}
 	}
 	t.Logf("%d moves, of which %d were cancelled, %d of them too late", len(g.state().Moves), cancelled, late)
-	if groups := len(g.state().Groups) - 1; cancelled == 0 || groups > 6 {
-		t.Errorf("seed %d: %d running moves were cancelled, and there are %d groups; want some, and at most 6", seed, cancelled, groups)
+	if groups := len(g.state().Groups) - 1; cancelled == 0 || groups != 4 {
+		t.Errorf("seed %d: %d running moves were cancelled, and there are %d groups; want some, and the former 4", seed, cancelled, groups)
 	}
 	g.finish()
 }

@@ -63,7 +63,7 @@ func TestLongShardsGetTheirOwnGroupsAndBack(t *testing.T) {
 
 		// Three nodes of this size call for more than four groups, but two would not. Even so, the loss of one node
 		// must not make the planner remove groups.
-		e.restartWithCPULimit(3000)
+		e.restartWithCPULimit(12_000)
 		c.Kill(2)
 		time.Sleep(6 * time.Minute)
 		c.Start(2)

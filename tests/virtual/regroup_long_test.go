@@ -5,6 +5,7 @@ package virtual
 import (
 	"testing"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
 
@@ -46,7 +47,13 @@ func TestLongFromThreeToTwelveNodesAndBack(t *testing.T) {
 		c.SetSetting("replicas", "3")
 		e.awaitEven(24 /* groups */, 3 /* replicas */)
 		e.drainTo(3)
-		e.awaitEven(6 /* groups */, 3 /* replicas */)
+		e.awaitEven(24 /* groups */, 3 /* replicas */)
+		for i := 3; i < len(e.Nodes); i++ {
+			id := e.ID(i)
+			c.Kill(i)
+			e.changeCluster(&flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_RemoveNode{RemoveNode: id}})
+		}
+		e.awaitEven(3 /* groups */, 3 /* replicas */)
 		e.checkValues()
 	})
 }

@@ -159,7 +159,7 @@ func TestJoiningNodesGetGroups(t *testing.T) {
 			t.Errorf("%d bytes would be copied, and the nodes would store %v; want six nodes with similar shares", forecast.CopiedBytes, n)
 		}
 		e.growTo(6)
-		e.awaitEven(12 /* groups */, 3 /* replicas */)
+		e.awaitEven(6 /* groups */, 3 /* replicas */)
 		e.checkValues()
 		if response := e.changeCluster(&flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_AddGroups{AddGroups: 1}}); !response.GroupsFixed {
 			t.Errorf("a request to add a group returned %v, want GroupsFixed", response)

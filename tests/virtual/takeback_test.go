@@ -52,7 +52,7 @@ func TestAGrowthThatIsTakenBackMovesOnlyWhatHasMoved(t *testing.T) {
 		})
 		moves, outward := countMoves()
 		t.Logf("%d shards had left, and there were %d moves in all", outward, moves)
-		// The growth plans about 43 moves, and those that run when the nodes are drained may still end.
+		// The growth plans about 21 moves, and those that run when the nodes are drained may still end.
 		if moves > 2*outward || outward > 16 {
 			t.Error("want at most 16 shards that leave, and two moves for each")
 		}

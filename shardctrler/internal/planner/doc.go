@@ -22,8 +22,7 @@
 // on each disk (disks.go). Then each step decides one thing:
 //
 //	plan_regroup.go   how many groups there are
-//	plan_shrink.go    which groups are removed
-//	plan_undo.go      whether an unfinished change of that number is taken back
+//	plan_shrink.go    which groups are removed, also if a growth is taken back
 //	plan_separate.go  whether each shard gets its own group
 //	plan_replicas.go  which learners become voters, and which replicas a group has too many
 //	queue.go          which copies of shards and replicas run

@@ -51,7 +51,7 @@ type fleet struct {
 
 // newFleet returns a settled cluster of the given machines. The argument bytes is the size of one copy of its data.
 func newFleet(t testing.TB, initCmd topology.Init, bytes int64, nodes []machine) *fleet {
-	initCmd.ClusterID, initCmd.Level, initCmd.First = "fleet", cmp.Or(initCmd.Level, protocol.Serving), topologytest.RegistrationOf("n1")
+	initCmd.ClusterID, initCmd.Level, initCmd.First = "fleet", cmp.Or(initCmd.Level, protocol.Highest), topologytest.RegistrationOf("n1")
 	initCmd.First.Zone = nodes[0].zone
 	f := &fleet{t: t, dryRun: newDryRun(new(topology.State), topology.Observed{}), distort: func(*topology.Observed) {}}
 	f.shardBytes = make([]int64, initCmd.Shards)
@@ -323,4 +323,5 @@ func (f *fleet) shrinkTo(lastID raft.NodeID) {
 	for _, n := range leaving {
 		f.mustOrder(topology.RemoveNode{Node: n.ID})
 	}
+	f.settle()
 }

@@ -146,7 +146,7 @@ func (f *dryRun) leader(id raft.GroupID) raft.NodeID {
 // observe returns what the planner would see after a long wait. No group counts as overloaded, so no shard moves
 // because of its load.
 func (f *dryRun) observe() topology.Observed {
-	o := topology.Observed{Nodes: slices.Clone(f.observed.Nodes), Quiet: topology.LoadSettleTime, Steady: joinWait, ZonesArriving: f.observed.ZonesArriving}
+	o := topology.Observed{Nodes: slices.Clone(f.observed.Nodes), Quiet: topology.LoadSettleTime, Steady: topology.LoadSettleTime, ZonesArriving: f.observed.ZonesArriving}
 	stored, sizes := f.storedBytes(), f.sizes()
 	for i := range o.Nodes {
 		n := &o.Nodes[i]

@@ -105,7 +105,7 @@ func TestASmallDiskGetsNoReplicaThatItWouldPassOn(t *testing.T) {
 // newAutoWorld returns a cluster at rest whose planner decides how many groups there are.
 func newAutoWorld(t *testing.T, nodes int, shards uint64, dataBytes int64) *wideWorld {
 	w := newWideWorld(t.Fatalf, 0, worldSpec{nodes: machines(nodes, "a", 4, 1000*gb), dataBytes: dataBytes,
-		init: topology.Init{Level: protocol.Serving, Shards: shards, Replicas: 3, Groups: 1, AutoGroups: true}})
+		init: topology.Init{Level: protocol.Highest, Shards: shards, Replicas: 3, Groups: 1, AutoGroups: true}})
 	w.bringUp()
 	w.rest()
 	w.copies.stepsMin = 12
@@ -131,25 +131,6 @@ func TestAGrowthIsTakenBackAlthoughItsNodeGotNoReplica(t *testing.T) {
 	w.mustReachGoals()
 	if groups := len(w.state.ServingGroups()); groups != 8 {
 		t.Errorf("there are %d groups, want the former 8", groups)
-	}
-}
-
-// Five nodes need ten groups. The nine that are left do not suit them, but need only one more.
-func TestGroupsThatAreBeingRemovedAreKeptBeforeNewOnesAreAdded(t *testing.T) {
-	w := newAutoWorld(t, 3, 64 /* shards */, gb)
-	// These get no replicas, so the end of their drain does not keep any group by itself.
-	w.join(machines(2, "a", 4, 20*gb)...)
-	w.rest()
-	w.mustOrder(topology.DrainNodes{Nodes: []raft.NodeID{4, 5}})
-	w.stepUntilShardsMove()
-	for steps := 0; len(w.state.DataGroups()) == 10 && steps < worldStepsMax; steps++ {
-		w.step(worldStep)
-	}
-	left, last := len(w.state.DataGroups()), w.state.LastGroup
-	w.mustOrder(topology.DrainNodes{Nodes: []raft.NodeID{4, 5}, Back: true})
-	w.mustReachGoals()
-	if added := int(w.state.LastGroup - last); left <= 6 || added != 10-left {
-		t.Errorf("%d groups were left, and %d were added; want more than 6, and 10 in all", left, added)
 	}
 }
 

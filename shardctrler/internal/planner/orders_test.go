@@ -212,16 +212,18 @@ func TestTheEndOfOneDrainKeepsTheCopiesOfAnother(t *testing.T) {
 	}
 }
 
+// Release 0.8.0 removes groups during a drain, and a leader of this release may inherit that.
 func TestTheEndOfADrainKeepsItsGroups(t *testing.T) {
 	f := newFleet(t, topology.Init{Shards: 256, Replicas: 3, Groups: 4, AutoGroups: true}, 64*gb, machines(6, "a", 4, 200*gb))
 	before := f.state
 	f.mustOrder(topology.DrainNode{Node: 6})
-	for range 2 {
-		f.mustOrder(topology.Commit{Operations: slices.DeleteFunc(Plan(f.state, f.observe()), func(o topology.Operation) bool {
-			_, onGroup := o.Group()
-			return onGroup
-		})})
-	}
+	p := newPlanner(f.state, f.observe())
+	p.removeGroups(p.groupsToRemove(1), "five nodes need fewer groups")
+	f.mustOrder(topology.Commit{Operations: p.operations})
+	f.mustOrder(topology.Commit{Operations: slices.DeleteFunc(Plan(f.state, f.observe()), func(o topology.Operation) bool {
+		_, onGroup := o.Group()
+		return onGroup
+	})})
 	if len(f.state.MovingShards()) == 0 {
 		t.Fatal("the drain moves no shards")
 	}

@@ -198,7 +198,7 @@ func (l *outlookBuilder) checkCopies() {
 			l.Obstacles = append(l.Obstacles, pauseObstacle(holds.Pause))
 		case WaitsForCancellation:
 			l.Obstacles = append(l.Obstacles, cancellationObstacle(holds.Cancellation))
-		case WaitsForChange, WaitsForRegrouping, WaitsForProgress:
+		case WaitsForChange, WaitsForProgress:
 			l.addWaiting(ObstacleBusy, c, counts[c.Wait])
 		default:
 			l.addWaiting(ObstacleBlocked, c, counts[c.Wait])
@@ -347,7 +347,8 @@ func (f *future) endJoinWait() (Obstacle, bool) {
 
 // endLoadWait assumes that the present loads last.
 func (f *future) endLoadWait() (Obstacle, bool) {
-	left := topology.LoadSettleTime - f.observed.Quiet
+	left := topology.LoadSettleTime - min(f.observed.Quiet, f.observed.Steady)
+	f.observed.Steady = max(f.observed.Steady, topology.LoadSettleTime)
 	f.observed.Quiet = max(f.observed.Quiet, topology.LoadSettleTime)
 	f.observed.EndSettling()
 	for i := range f.observed.Groups {

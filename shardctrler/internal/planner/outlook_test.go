@@ -15,9 +15,7 @@ import (
 
 // newBalancedFleet returns six nodes in three zones, with 60 GiB of data.
 func newBalancedFleet(t *testing.T) *fleet {
-	initCmd := topologytest.AutoGroups(256)
-	initCmd.Level = protocol.Highest
-	return newFleet(t, initCmd, 60*gb, machines(6, "abc", 4, 200*gb))
+	return newFleet(t, topologytest.AutoGroups(256), 60*gb, machines(6, "abc", 4, 200*gb))
 }
 
 func (f *fleet) outlook() Outlook { return LookAhead(f.state, f.plannerInput()) }
@@ -53,8 +51,8 @@ func TestOutlookSeesWorkBehindAnEmptyPlan(t *testing.T) {
 		},
 		"nodes have just joined": {
 			change:  func(f *fleet) { f.join(machines(6, "abc", 4, 200*gb)...) },
-			distort: func(o *topology.Observed) { o.Steady = 2500 * time.Millisecond },
-			cause:   "join-wait", text: "waits 8s in case more nodes join or leave (next: 12 nodes",
+			distort: func(o *topology.Observed) { o.Steady = joinWait / 4 },
+			cause:   "join-wait", text: "waits 1s in case more nodes join or leave (next: 12 nodes",
 		},
 		"the leader of the config group is new": {
 			distort: func(o *topology.Observed) { o.Groups = o.Groups[:1] },

@@ -62,6 +62,7 @@ func PlanWithNotes(s *topology.State, o topology.Observed) ([]topology.Operation
 		p.planLeaderTransfers()
 		p.planDestroyGroups()
 		p.balanceLoad()
+		p.balanceGroups()
 		p.balanceBytes()
 		p.settleDoubts()
 	}

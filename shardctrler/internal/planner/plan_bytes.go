@@ -42,10 +42,15 @@ func (p *planner) isAtRest() bool {
 	})
 }
 
+// mayBalanceShards reports whether the cluster is at rest, and its replicas and leaders are where they will stay.
+func (p *planner) mayBalanceShards() bool {
+	return p.isAtRest() && !p.regrouping && !p.state.MembershipsChanging() && len(p.restarting) == 0
+}
+
 // balanceBytes moves shards from groups that are too large to groups that are too small.
 func (p *planner) balanceBytes() {
 	s := p.state
-	if !p.isAtRest() || p.regrouping || s.MembershipsChanging() || len(p.restarting) > 0 {
+	if !p.mayBalanceShards() {
 		return
 	}
 	groups := s.ServingGroups()

@@ -7,39 +7,43 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // This file decides how many Raft groups the cluster should have for its nodes, cores and data, and adds or removes groups
-// to match. That moves shards, so a number near the ideal is kept. Design decision 28 in docs/decisions explains the
-// numbers.
+// to match. That moves shards, which costs several times as much as moving the same bytes as replicas. So only a lack of
+// groups is mended at once, and every other change waits until the cluster is at rest. Design decision 28 in docs/decisions
+// explains the numbers.
 
 const (
 	// coresPerGroup is how many cores one group can keep busy on the node of its leader. More groups would only split the
 	// requests into smaller batches.
 	coresPerGroup = 8
-	// coresPerGroupMin is the fewest cores for each group that an existing cluster may keep. Merging the groups of such a
-	// cluster would move most of its data.
-	coresPerGroupMin = 2
 	// bytesPerGroup is the intended size of a group. It is small enough that a replica is copied within minutes.
 	bytesPerGroup = 16 << 30
-	// groupsPerNode is the fewest groups for each node. With one group per node, nodes in zones of unequal size
-	// could not store equal amounts.
-	groupsPerNode = 2
 	// shardsPerGroup is the fewest shards in a group, so that groups can be equally large. If there are too few
 	// shards for that, each node still gets one group.
 	shardsPerGroup = 4
-	// groupsTolerance is the factor by which the number of groups may differ from the ideal.
+	// groupsTolerance is the factor by which the cores and the data may outgrow the groups.
 	groupsTolerance = 1.25
 	// leadsTolerance is the factor by which the number of groups that a node leads may differ from the mean.
 	// A node that leads fewer groups can lead larger ones, which compensates for up to this factor.
 	leadsTolerance = 1.2
+	// fewNodes is the most nodes at which one group for each is enough in any zones; see perNodeMin.
+	fewNodes = 6
+	// A cluster has a surplus if it has more than surplusFactor times the groups that it needs.
+	surplusFactor = 4
+	// Surplus groups make requests dearer, but idle ones cost nearly nothing, and merging them copies most of the data. So
+	// that pays only if requests take mergeUtilization of the cores, or if there are less than mergeBytesMax of data.
+	mergeUtilization = 0.1
+	mergeBytesMax    = 1 << 30
 
-	// joinWait is how long the set of nodes must be stable before groups are added or removed. Nodes often join
+	// joinWait is how long the set of nodes must be stable before new nodes get data. Nodes often join
 	// several at a time, and waiting avoids copying data twice.
-	joinWait = 10 * time.Second
+	joinWait = time.Second
 )
 
 // demand holds the inputs that determine the number of groups.
@@ -47,34 +51,39 @@ type demand struct {
 	nodes, shards int
 	cores         float64
 	bytes         int64
-	// downNodes counts the unresponsive nodes, which the field nodes does not include.
-	downNodes int
-	// hasSmallGroups selects coresPerGroupMin instead of coresPerGroup.
-	hasSmallGroups bool
-}
-
-// withSmallGroups returns the demand if each group had only coresPerGroupMin cores.
-func (d demand) withSmallGroups() demand {
-	d.hasSmallGroups = true
-	return d
-}
-
-// withAllNodesUp returns the demand after the nodes that are down have returned, with as many cores as the others have.
-func (d demand) withAllNodesUp() demand {
-	d.cores += d.cores * float64(d.downNodes) / float64(d.nodes)
-	d.nodes, d.downNodes = d.nodes+d.downNodes, 0
-	return d
+	// initial is the number of groups with which the cluster was created.
+	initial int
+	// downNodes and drainedNodes count the nodes that may return, which the field nodes does not include.
+	downNodes, drainedNodes int
+	// isZoned is true if there are several zones, and every group needs a replica in each.
+	isZoned bool
+	// isBusy is true if requests take at least mergeUtilization of the cores.
+	isBusy bool
 }
 
 // demand collects the inputs that determine the number of groups.
 func (view *clusterView) demand() demand {
-	d := demand{nodes: len(view.liveCandidates), shards: len(view.state.Shards), bytes: view.bytes}
+	s := view.state
+	d := demand{nodes: len(view.liveCandidates), shards: len(s.Shards), bytes: view.bytes, initial: int(s.Policy.Groups)}
 	d.cores, _ = view.liveCores()
-	for _, n := range view.state.Nodes {
-		if n.State != shardmap.NodeRemoved && !n.Drain && !view.isLive(n.ID) {
+	zones := make(map[string]bool)
+	for _, n := range s.Nodes {
+		switch {
+		case n.State == shardmap.NodeRemoved:
+			continue
+		case n.Drain:
+			d.drainedNodes++
+		case !view.isLive(n.ID):
 			d.downNodes++
 		}
+		zones[n.Zone] = true
 	}
+	d.isZoned = len(zones) > 1 && len(zones) <= int(s.Policy.Replicas)
+	work := int64(0)
+	for _, g := range s.DataGroups() {
+		work += view.observed.Strains.Group(g.ID).Work.AtLeader
+	}
+	d.isBusy = float64(work) >= mergeUtilization*d.cores*topology.Core
 	return d
 }
 
@@ -105,104 +114,108 @@ func (d demand) String() string {
 	return fmt.Sprintf("%d nodes with %g cores and %s of data", d.nodes, math.Round(10*d.cores)/10, bytesize.Text(d.bytes))
 }
 
-// neededGroups is the number of groups that the cores and the data need.
+// neededGroups is the number of groups that the nodes, the cores and the data need.
 func (d demand) neededGroups() float64 {
-	groupsForCores := d.cores / coresPerGroup
-	if d.hasSmallGroups {
-		groupsForCores = d.cores / coresPerGroupMin
-	}
-	return max(float64(d.nodes), groupsForCores, float64(d.bytes)/bytesPerGroup)
+	return max(float64(d.nodes), d.cores/coresPerGroup, float64(d.bytes)/bytesPerGroup)
 }
 
-// perNodeMax returns the most groups per node that the number of shards allows.
-func (d demand) perNodeMax() float64 {
-	return float64(max(1, d.shards/shardsPerGroup/(d.nodes+d.downNodes)))
+// perNodeMin returns the fewest groups for each node. Each node needs one to lead. But if zones store a copy each and differ
+// by a node, one is too coarse: with zones of 14, 13 and 13 nodes, some nodes would have four replicas and others two. With
+// few nodes, the sizes of the zones cause most of that difference, and further groups would not help.
+func (d demand) perNodeMin() int { return topology.Choose(d.isZoned && d.nodes > fewNodes, 2, 1) }
+
+// groupsNear returns about the given number of groups, but enough for the demand. All nodes can lead equally many of them.
+func (d demand) groupsNear(groups float64) int {
+	nodes := float64(d.nodes)
+	perNode := max(d.perNodeMin(), int(math.Round(groups/nodes)), int(math.Ceil(d.neededGroups()/groupsTolerance/nodes)))
+	perNodeMax := max(1, d.shards/shardsPerGroup/(d.nodes+d.downNodes))
+	return min(min(perNode, perNodeMax)*d.nodes, d.shards, topology.GroupsMax/2)
 }
 
-// idealPerNode is the best number of groups for each node, before it is rounded.
-func (d demand) idealPerNode() float64 {
-	return min(d.perNodeMax(), max(groupsPerNode, d.neededGroups()/float64(d.nodes)))
-}
-
-// wantedGroups returns how many groups the cluster should have, given its current and its initial number. A cluster keeps
-// surplus groups that coresPerGroupMin allows, and adds none until it has grown into them.
-func (d demand) wantedGroups(current, initial int) int {
-	best, most := d.bestGroups(current, initial), d.withSmallGroups().bestGroups(current, initial)
-	if best < current && best < most && float64(current) <= groupsTolerance*float64(most) {
-		return current
-	}
-	return best
-}
-
-// bestGroups returns the number of groups that fits the demand. It keeps the current number if that is near the ideal and
-// all nodes can lead about equally many groups. A new number is a multiple of the number of nodes, for the same purpose.
-func (d demand) bestGroups(current, initial int) int {
-	isNearIdeal := func(perNode float64) bool {
-		return perNode*groupsTolerance >= d.idealPerNode() && perNode <= groupsTolerance*d.idealPerNode()
-	}
-	totalGroups := func(perNode float64) int { return min(int(perNode)*d.nodes, d.shards, topology.GroupsMax/2) }
-	perNode := float64(current) / float64(d.nodes)
+// wantedGroups returns how many groups the cluster should have, given its current number. The result isLacking is true if
+// it has too few for its demand. Any other change only improves the balance.
+func (d demand) wantedGroups(current int) (want int, isLacking bool) {
+	best, perNode := d.groupsNear(d.neededGroups()), float64(current)/float64(d.nodes)
+	isEnough := float64(current)*groupsTolerance >= d.neededGroups()
 	switch {
-	case current == initial && current >= d.nodes && float64(current)*groupsTolerance >= d.neededGroups():
-		// A small cluster keeps its initial groups.
-		return current
-	case d.downNodes > 0 && current >= d.nodes && perNode*groupsTolerance >= d.idealPerNode():
-		// The nodes that are down may return.
-		return current
-	case isNearIdeal(perNode) && math.Ceil(perNode) <= leadsTolerance*perNode && math.Floor(perNode)*leadsTolerance >= perNode:
-		return current
-	case isNearIdeal(perNode) && isNearIdeal(math.Round(perNode)):
-		return totalGroups(min(d.perNodeMax(), math.Round(perNode)))
+	case d.needsGroupPerShard():
+		return d.shards, current < d.shards
+	case current == d.initial && isEnough && current >= d.nodes:
+		return current, false
+	case current < best && (!isEnough || current < d.perNodeMin()*d.nodes):
+		return best, true
+	case d.downNodes+d.drainedNodes > 0:
+		return current, false
+	case float64(current) > surplusFactor*max(float64(best), d.neededGroups()) && (d.isBusy || d.bytes < mergeBytesMax):
+		return best, false
+	case d.hasGroupPerShard(current), math.Ceil(perNode) <= leadsTolerance*perNode && math.Floor(perNode)*leadsTolerance >= perNode:
+		return current, false
 	}
-	return totalGroups(math.Round(d.idealPerNode()))
+	return d.groupsNear(float64(current)), false
 }
 
-// regroup adds or removes groups, and reports whether it has planned that.
+// mayRegroup reports whether the planner may choose the number of groups now. Release 0.8.0 wants other numbers, so below
+// feature level 9 a leader of that release would undo the choice.
+func (view *clusterView) mayRegroup() bool {
+	return view.state.Policy.AutoGroups && view.state.Has(protocol.Level9) && view.knowsDemand() && view.mayBalanceData()
+}
+
+// knowsDemand reports whether the cluster serves, and has reported what determines the number of groups.
+func (view *clusterView) knowsDemand() bool {
+	s := view.state
+	return len(s.Config().Owners) > 0 && len(s.Doubts) == 0 && len(view.liveCandidates) >= int(s.Policy.Replicas) && view.allReported
+}
+
+// regroup makes the changes of the set of groups that must precede other copies, and reports whether it has planned one.
+// Missing groups come before the replicas of new nodes, because the groups are placed on these nodes and are a part of their
+// share. In the other order, that part would be copied twice.
 func (p *planner) regroup() bool {
-	s := p.state
-	current, d := len(s.ServingGroups()), p.demand()
-	if len(s.Config().Owners) == 0 || len(s.Doubts) > 0 || d.nodes < int(s.Policy.Replicas) || !p.allReported {
+	if !p.knowsDemand() {
 		return false
 	}
-	// sharedGroups is the best number of groups, unless each shard is to have its own group.
-	sharedGroups := d.wantedGroups(current, int(s.Policy.Groups))
-	want, wantsGroupPerShard := sharedGroups, p.needsGroupPerShard(d, current)
-	if wantsGroupPerShard {
-		want = d.shards
-	}
-	p.adviseOnGroups(d, current, want)
-	if !s.Policy.AutoGroups {
-		return false
-	}
-	if lostNewGroups := p.lostNewGroups(); len(lostNewGroups) > 0 && len(lostNewGroups) < current {
-		return p.removeGroups(lostNewGroups, "the nodes of new groups were lost before these had a leader")
-	}
-	undo := undoStep{p, d}
-	// This does not wait for further nodes, because the growth would go on meanwhile.
-	if want <= current && p.mayBalanceData() && (undo.drainsUnfilledGroup() || undo.drainsSinceLastConfig()) && undo.undoGrowth() {
-		return true
+	current, d := len(p.state.ServingGroups()), p.demand()
+	want, isLacking := d.wantedGroups(current)
+	p.adviseOnGroups(d, current, want, isLacking)
+	if lost := p.lostNewGroups(); p.state.Policy.AutoGroups && len(lost) > 0 && len(lost) < current {
+		return p.removeGroups(lost, "the nodes of new groups were lost before these had a leader")
 	}
 	switch {
-	case want == current || !p.mayBalanceData():
+	case !p.mayRegroup():
 		return false
+	case !isLacking && p.undoGrowth(d):
+		return true
 	case p.observed.Steady < joinWait:
 		p.regrouping = true
 		return false
-	case undo.undoGrowth() || undo.undoRemoval(want):
-		return true
-	case want > current && wantsGroupPerShard && p.separateShards(d):
-		return true
-	case want > current && wantsGroupPerShard && sharedGroups <= current:
+	case !isLacking:
 		return false
-	case want > current:
-		p.addGroups(sharedGroups-current, fmt.Sprintf("%v need %d groups", d, sharedGroups))
+	case d.needsGroupPerShard() && p.separateShards(d):
 		return true
 	}
-	return p.allHaveLeaders() && p.removeGroups(p.groupsToRemove(current-want), fmt.Sprintf("%v need only %d groups", d, want))
+	// If the shards cannot be separated yet, they share as many groups as they can.
+	return p.addGroups(d, d.groupsNear(d.neededGroups()), "need")
+}
+
+// balanceGroups changes the number of groups if nodes cannot lead equally many, or if there is a surplus. It waits until
+// everything else is done, and until no node has come or gone for a while, so that replacing a node changes no group.
+func (p *planner) balanceGroups() {
+	if !p.mayRegroup() || !p.mayBalanceShards() {
+		return
+	}
+	current, d := len(p.state.ServingGroups()), p.demand()
+	switch want, isLacking := d.wantedGroups(current); {
+	case want == current || isLacking:
+	case p.observed.Steady < topology.LoadSettleTime:
+		p.regrouping = true
+	case want > current:
+		p.addGroups(d, want, "can lead equal parts of")
+	case p.knowsAllSizes():
+		p.removeGroups(p.groupsToRemove(current-want), fmt.Sprintf("%v need only %d groups", d, want))
+	}
 }
 
 // adviseOnGroups adds advice if the number of groups or shards limits the cluster.
-func (p *planner) adviseOnGroups(d demand, current, want int) {
+func (p *planner) adviseOnGroups(d demand, current, want int, isLacking bool) {
 	if d.shards < shardsPerGroup*d.nodes {
 		p.advise("%d shards are too few to spread evenly over %d nodes; only a new cluster can have more", d.shards, d.nodes)
 	}
@@ -210,11 +223,14 @@ func (p *planner) adviseOnGroups(d demand, current, want int) {
 		p.advise("with %d shards, groups have at least %s on average, so repairs are slow: "+
 			"create a standby with more --shards, and switch to it; see `flotilla follow --help`", d.shards, bytesize.Text(groupBytes))
 	}
-	tooFew := want > current && (current < d.nodes || float64(2*current) < d.neededGroups())
-	tooMany := current > 4*want
-	if !p.state.Policy.AutoGroups && (tooFew || tooMany) {
+	tooFew := isLacking && (current < d.nodes || float64(2*current) < d.neededGroups())
+	switch tooMany := current > surplusFactor*want; {
+	case !tooFew && !tooMany:
+	case !p.state.Policy.AutoGroups:
 		p.advise("there are %d groups, but %v should have %d: `flotilla settings set groups auto` lets the cluster adjust them",
 			current, d, want)
+	case !p.state.Has(protocol.Level9):
+		p.advise("there are %d groups, but %v should have %d: the cluster adjusts them after `flotilla upgrade finish`", current, d, want)
 	}
 }
 
@@ -242,8 +258,13 @@ func (view *clusterView) allHaveLeaders() bool {
 	})
 }
 
-// addGroups creates n groups on the emptiest nodes, and gives them their share of the shards.
-func (p *planner) addGroups(n int, reason string) {
+// addGroups creates groups on the emptiest nodes until there are as many as wanted, and gives them their share of the shards.
+// It reports whether any were missing. The verb tells operators what the demand has to do with that number.
+func (p *planner) addGroups(need demand, want int, verb string) bool {
+	n := want - len(p.state.ServingGroups())
+	if n <= 0 {
+		return false
+	}
 	b := topology.Rebalance{Config: p.state.Config().Num, Add: p.placeGroups(n)}
 	d := p.newShardBalancer()
 	for i, g := range b.Add {
@@ -258,7 +279,8 @@ func (p *planner) addGroups(n int, reason string) {
 		group.target = group.weight * float64(len(d.serving)-n) / float64(len(d.serving))
 	}
 	b.Shards = p.gatherNeighbours(d.balance(len(p.state.Shards)))
-	p.add(b, "%s: %d are added, and get %s", reason, n, p.shardsText(b.Shards))
+	p.add(b, "%v %s %d groups: %d are added, and get %s", need, verb, want, n, p.shardsText(b.Shards))
+	return true
 }
 
 // shardsText formats the number and the size of the moved shards.

@@ -147,7 +147,7 @@ func (p *planner) planGroupReplicas(g topology.Group) {
 	case missingVoters > 0 && learnersThatFit(p.state, len(voters)) == 0:
 		p.noteRepair(g.ID)
 		p.replaceVoters(g, observed, votersThatStay(p.state, voters, kept, missingVoters), nil, "the group needs room for a learner")
-	case missingVoters > 0 && len(learners) == 0 && !hasDamage(observed) && p.mayBeRemovedFirst(g, voters, size):
+	case missingVoters > 0 && p.isBeingEmptied(g, observed):
 	case missingVoters > 0:
 		if isQueuedRepair(&p.clusterView, g, voters, kept) {
 			// If the group has more learners than it needs, it keeps those that are ready.
@@ -189,11 +189,12 @@ func (view *clusterView) staysLearner(g topology.Group, m topology.ObservedMembe
 	return g.ID != raft.ConfigGroup && view.keepsReplicas(m.Node) && canStall
 }
 
-// mayBeRemovedFirst reports whether a group should not get new replicas yet, because the whole group may soon be
-// removed. That applies only if it lacks replicas because nodes are being drained, not because they are lost.
-func (p *planner) mayBeRemovedFirst(g topology.Group, voters []topology.ObservedMember, size int) bool {
-	isBeingEmptied := g.Leaving && p.losesShards[g.ID]
-	return g.ID != raft.ConfigGroup && !p.hasLostVoter(voters) && len(voters) >= size && (p.regrouping || isBeingEmptied)
+// isBeingEmptied reports whether a group is being removed, and its shards are leaving with all their copies intact. A drain
+// then needs no new replica of it.
+func (p *planner) isBeingEmptied(g topology.Group, observed topology.ObservedGroup) bool {
+	voters, learners := splitMembers(observed.Members)
+	isWhole := len(voters) >= int(p.state.Policy.Replicas) && !p.hasLostVoter(voters) && !hasDamage(observed)
+	return g.Leaving && p.losesShards[g.ID] && isWhole && len(learners) == 0
 }
 
 // hasLostVoter reports whether one of the voters is on a node that is lost.

@@ -53,14 +53,16 @@ func TestNodesJoinOneByOne(t *testing.T) {
 	}
 }
 
-// Nothing is copied while nodes are still joining.
+// Nothing is copied while nodes are still joining, even before they outnumber the groups.
 func TestGroupsWaitForMoreNodes(t *testing.T) {
 	all := machines(12, "abc", 2 /* cores */, 100*gb)
 	f := newFleet(t, topologytest.AutoGroups(256), gb, all[:3])
 	f.distort = func(o *topology.Observed) { o.Steady = joinWait - 1 }
-	f.join(all[3:]...)
-	if copies := f.settleAndCountCopies(); copies != 0 || len(f.state.DataGroups()) != 4 {
-		t.Errorf("the data was copied %.2f times, and there are %d groups", copies, len(f.state.DataGroups()))
+	for _, m := range all[3:] {
+		f.join(m)
+		if copies := f.settleAndCountCopies(); copies != 0 || len(f.state.DataGroups()) != 4 {
+			t.Errorf("with %d nodes, the data was copied %.2f times, and there are %d groups", len(f.state.Nodes), copies, len(f.state.DataGroups()))
+		}
 	}
 }
 
@@ -69,39 +71,45 @@ func TestTheNumberOfGroups(t *testing.T) {
 		name          string
 		d             demand
 		current, want int
+		isLacking     bool
 	}{
-		{"a new small cluster", demand{nodes: 3, cores: 6}, 4, 4},
-		{"a new cluster with many cores", demand{nodes: 3, cores: 96}, 4, 12},
-		{"the same as releases up to 0.5.0 count", demand{nodes: 3, cores: 96, hasSmallGroups: true}, 4, 48},
-		{"the same after the upgrade", demand{nodes: 3, cores: 96}, 48, 48},
-		{"twelve nodes of eight cores", demand{nodes: 12, cores: 96}, 4, 24},
-		{"a node joins an upgraded cluster", demand{nodes: 13, cores: 104}, 48, 48},
-		{"an upgraded cluster outgrows its groups", demand{nodes: 36, cores: 288}, 48, 72},
-		{"an upgraded cluster is halved", demand{nodes: 6, cores: 48}, 48, 12},
-		{"a fifth node", demand{nodes: 5, cores: 10}, 4, 10},
-		{"a little more data", demand{nodes: 3, cores: 6, bytes: 16 * 14 * gb}, 12, 12},
-		{"a quarter more data", demand{nodes: 3, cores: 6, bytes: 16 * 16 * gb}, 12, 15},
-		{"most data is deleted", demand{nodes: 3, cores: 6, bytes: gb}, 15, 6},
-		{"one node of 40 leaves", demand{nodes: 39, cores: 78}, 80, 78},
-		{"a node with many cores leaves", demand{nodes: 19, cores: 19 * 16}, 160, 160},
-		{"a zone is away", demand{nodes: 26, cores: 52, downNodes: 14}, 80, 80},
-		{"nodes join while one is down", demand{nodes: 26, cores: 52, downNodes: 1}, 12, 52},
-		{"one of 129 nodes restarts", demand{nodes: 128, cores: 256, downNodes: 1}, 129, 129},
-		{"few shards", demand{nodes: 200, cores: 3200}, 4, 200},
-		{"more nodes than shards", demand{nodes: 2000, cores: 4000}, 200, 1024},
+		{"a new small cluster", demand{nodes: 3, cores: 6}, 4, 4, false},
+		{"a new cluster with many cores", demand{nodes: 3, cores: 96}, 4, 12, true},
+		{"four times the groups, as releases up to 0.5.0 made", demand{nodes: 3, cores: 96, isBusy: true}, 48, 48, false},
+		{"twelve nodes of eight cores", demand{nodes: 12, cores: 96}, 4, 12, true},
+		{"the same in three zones", demand{nodes: 12, cores: 96, isZoned: true}, 4, 24, true},
+		{"six nodes in three zones", demand{nodes: 6, cores: 12, isZoned: true}, 4, 6, true},
+		{"a node joins a cluster with many groups", demand{nodes: 9, cores: 72, bytes: gb}, 48, 48, false},
+		{"a node joins a cluster with two groups for each", demand{nodes: 7, cores: 14}, 12, 14, false},
+		{"an idle cluster has shrunk", demand{nodes: 6, cores: 48, bytes: gb}, 48, 48, false},
+		{"a busy cluster has shrunk", demand{nodes: 6, cores: 48, bytes: gb, isBusy: true}, 48, 6, false},
+		{"a nearly empty cluster has shrunk", demand{nodes: 6, cores: 48, bytes: mb}, 48, 6, false},
+		{"a fifth node", demand{nodes: 5, cores: 10}, 4, 5, true},
+		{"a little more data", demand{nodes: 3, cores: 6, bytes: 16 * 14 * gb}, 12, 12, false},
+		{"a quarter more data", demand{nodes: 3, cores: 6, bytes: 16 * 16 * gb}, 12, 15, true},
+		{"most data is deleted", demand{nodes: 3, cores: 6, bytes: gb, isBusy: true}, 15, 3, false},
+		{"one node of 40 is drained", demand{nodes: 39, cores: 78, drainedNodes: 1}, 80, 80, false},
+		{"and removed", demand{nodes: 39, cores: 78}, 80, 78, false},
+		{"a node with many cores leaves", demand{nodes: 19, cores: 19 * 16, bytes: gb}, 160, 160, false},
+		{"a zone is away", demand{nodes: 26, cores: 52, downNodes: 14, isZoned: true}, 80, 80, false},
+		{"nodes join while one is down", demand{nodes: 26, cores: 52, downNodes: 1}, 12, 26, true},
+		{"one of 129 nodes restarts", demand{nodes: 128, cores: 256, downNodes: 1, isZoned: true}, 129, 129, false},
+		{"few shards", demand{nodes: 200, cores: 3200}, 4, 200, true},
+		{"more nodes than shards", demand{nodes: 2000, cores: 4000}, 200, 1024, true},
 	} {
-		c.d.shards = 1024
-		if got := c.d.wantedGroups(c.current, 4); got != c.want {
-			t.Errorf("%s: from %d groups, the planner chooses %d, want %d", c.name, c.current, got, c.want)
+		c.d.shards, c.d.initial = 1024, 4
+		if got, isLacking := c.d.wantedGroups(c.current); got != c.want || isLacking != c.isLacking {
+			t.Errorf("%s: from %d groups, the planner chooses %d (lacking: %v), want %d (%v)", c.name, c.current, got, isLacking, c.want, c.isLacking)
 		}
 	}
 	random := rand.New(rand.NewPCG(1, 2))
 	for range 10_000 {
-		d := demand{nodes: 1 + random.IntN(300), shards: 16 << random.IntN(13), bytes: random.Int64N(1 << (30 + random.IntN(16))), downNodes: random.IntN(4) / 3}
+		d := demand{nodes: 1 + random.IntN(300), shards: 16 << random.IntN(13), bytes: random.Int64N(1 << (30 + random.IntN(16))), downNodes: random.IntN(4) / 3,
+			initial: 4, isZoned: random.IntN(2) == 0, isBusy: random.IntN(2) == 0}
 		d.cores = float64(d.nodes + random.IntN(32*d.nodes))
 		current := 1 + random.IntN(min(d.shards, 4<<random.IntN(12)))
-		want := d.wantedGroups(current, 4)
-		if again := d.wantedGroups(want, 4); again != want || want < min(d.nodes, d.shards) || want > d.shards {
+		want, _ := d.wantedGroups(current)
+		if again, _ := d.wantedGroups(want); again != want || want < min(d.nodes, d.shards) || want > d.shards {
 			t.Fatalf("%+v: from %d groups, the planner chooses %d, and then %d", d, current, want, again)
 		}
 	}

@@ -13,27 +13,16 @@ import (
 // have only two or three shards, and the groups could not be made equally large. Design decision 37 in docs/decisions
 // has the reasons.
 
-// outgrowsShards reports whether the number of groups that the cluster needs exceeds half the number of shards.
-func (d demand) outgrowsShards() bool { return 2*d.neededGroups() > float64(d.shards) }
-
-// needsGroupPerShard reports whether each shard should have its own group. The argument current is the number of groups
-// now.
-func (view *clusterView) needsGroupPerShard(d demand, current int) bool {
-	switch {
-	case d.shards > topology.GroupsMax/2:
-		return false
-	case d.outgrowsShards():
-		return true
-	case 4*current <= 3*d.shards:
-		// The shards do not have their own groups yet. The test is for three quarters of the shards rather than all,
-		// because a few new groups may have been lost before they had a leader.
-		return false
-	}
-	// The shards have their own groups already. Merging the groups would move most shards again, so it must not happen
-	// merely because nodes are down or have not reported their sizes, or because coresPerGroupMin has made the groups.
-	anySizeKnown := slices.ContainsFunc(view.observed.Groups, func(g topology.ObservedGroup) bool { return g.Size.Known })
-	return shardsPerGroup*d.withSmallGroups().neededGroups() > float64(d.shards) || d.downNodes > 0 || !anySizeKnown
+// needsGroupPerShard reports whether the number of groups that the cluster needs exceeds half the number of shards, so
+// that each shard should have its own group.
+func (d demand) needsGroupPerShard() bool {
+	return d.shards <= topology.GroupsMax/2 && 2*d.neededGroups() > float64(d.shards)
 }
+
+// hasGroupPerShard reports whether the shards have their own groups. Merging these would move most shards again, so only
+// a surplus is a reason for it. Three quarters count as all, because a few new groups may have been lost before they had
+// a leader.
+func (d demand) hasGroupPerShard(current int) bool { return 4*current > 3*d.shards }
 
 // separateShards adds groups until there is one for each shard, and reports whether it has planned that. It waits for
 // nodes that restart, and until the result fits on the disks. Each move still starts only when there is room for its

@@ -30,9 +30,9 @@ func (f *fleet) checkAdvice(text string, wantPresent bool) {
 }
 
 // Each shard gets its own group once the data needs more groups than half the number of shards. The groups are merged
-// again once the data needs no more groups than a quarter of the number of shards.
+// again once the data needs fewer groups than a quarter of the number of shards, and clients would gain by it.
 func TestEachShardGetsAGroupAndBack(t *testing.T) {
-	f := newFleet(t, topologytest.AutoGroups(64), 32*bytesPerGroup, machines(6, "abc", 2 /* cores */, 4000*gb))
+	f := newBusyFleet(t, topologytest.AutoGroups(64), 32*bytesPerGroup, machines(6, "abc", 2 /* cores */, 4000*gb))
 	f.checkGroups("at half of the shards", 12)
 	f.resize(33 * bytesPerGroup)
 	if copies := f.settleAndCountCopies(); copies > 3*(64-12)/64.0 {
@@ -47,10 +47,15 @@ func TestEachShardGetsAGroupAndBack(t *testing.T) {
 	}
 	f.checkGroups("without sizes", 64)
 	f.distort = func(*topology.Observed) {}
-	f.resize(17 * bytesPerGroup)
-	f.checkGroups("beyond a quarter", 64)
+	for i := range f.reads {
+		f.reads[i] = 0.05
+	}
 	f.resize(16 * bytesPerGroup)
-	f.checkGroups("at a quarter", 12)
+	f.run(time.Hour)
+	f.checkGroups("at a quarter", 64)
+	f.resize(15 * bytesPerGroup)
+	f.run(time.Hour)
+	f.checkGroups("below a quarter", 12)
 }
 
 func TestALostZoneKeepsShardsSeparate(t *testing.T) {

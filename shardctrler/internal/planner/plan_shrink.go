@@ -2,6 +2,7 @@ package planner
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/raft"
@@ -88,6 +89,37 @@ func (view *clusterView) removableGroups() (groups []*removableGroup) {
 		groups = append(groups, c)
 	}
 	return groups
+}
+
+// knowsAllSizes reports whether each filled group has reported its size. Until then, the demand is too low.
+func (view *clusterView) knowsAllSizes() bool {
+	filledWeight := filledShare * view.meanGroupWeight()
+	return !slices.ContainsFunc(view.observed.Groups, func(g topology.ObservedGroup) bool {
+		return view.groupUse(g.ID).servedWeight >= filledWeight && !g.Size.Known
+	})
+}
+
+// undoGrowth removes groups that were added for nodes which are now being drained, as long as they still wait for much of
+// their data. It reports whether it has planned that. Design decision 90 in docs/decisions has the reasons.
+func (p *planner) undoGrowth(d demand) bool {
+	created := p.state.Config().Created
+	isNewDrain := func(n topology.Node) bool { return n.State == shardmap.NodeDraining && n.Since >= created }
+	if !slices.ContainsFunc(p.state.Nodes, isNewDrain) || !p.allHaveLeaders() || !p.knowsAllSizes() {
+		return false
+	}
+	serving, meanWeight := p.state.ServingGroups(), p.meanGroupWeight()
+	unfilled := topology.Without(serving, func(id raft.GroupID) bool {
+		return p.groupUse(id).servedWeight >= filledShare*min(meanWeight, p.groupUse(id).weight)
+	})
+	// The groups that remain must suit the cluster when the drained nodes are gone, and those that are down are back.
+	d.cores += d.cores * float64(d.downNodes) / float64(d.nodes)
+	d.nodes, d.downNodes, d.drainedNodes = d.nodes+d.downNodes, 0, 0
+	for rest := max(1, len(serving)-len(unfilled)); rest < len(serving); rest++ {
+		if want, _ := d.wantedGroups(rest); want == rest {
+			return p.removeGroups(p.groupsToRemove(len(serving)-rest), fmt.Sprintf("not all groups are filled yet, and %v need only %d", d, rest))
+		}
+	}
+	return false
 }
 
 // removeGroups plans to remove groups and to give their shards to the others. It returns false if the disks have no

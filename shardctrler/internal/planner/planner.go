@@ -51,7 +51,7 @@ type stepResults struct {
 	newPreferred map[raft.GroupID]bool
 	// expectedToLeave has, for each group, the nodes whose voters expectSwap has released.
 	expectedToLeave map[raft.GroupID][]raft.NodeID
-	// regrouping is true if groups are about to be added or removed.
+	// regrouping is true if groups may be about to change, so that balancing would copy data twice.
 	regrouping bool
 	// repairing is true if a group is being repaired.
 	repairing bool

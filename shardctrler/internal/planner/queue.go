@@ -133,8 +133,6 @@ const (
 	WaitsForMajority
 	// WaitsForChange means that WaitGroup is being created, or must first change its members.
 	WaitsForChange
-	// WaitsForRegrouping means that WaitGroup may be removed, which would save the copy.
-	WaitsForRegrouping
 	// WaitsForRecovery means that WaitGroup is in doubt after a recovery, or has no whole replica.
 	WaitsForRecovery
 	// WaitsForStalledMove means that another move of WaitGroup makes no progress.
@@ -189,8 +187,6 @@ func WaitOf(c Copy) phrase.Text {
 		return phrase.New("a majority of group %d", c.WaitGroup)
 	case WaitsForChange:
 		return phrase.New("a change of the members of group %d", c.WaitGroup)
-	case WaitsForRegrouping:
-		return phrase.New("the planner, which may remove group %d", c.WaitGroup)
 	case WaitsForRecovery:
 		return phrase.New("the recovery or repair of group %d", c.WaitGroup)
 	case WaitsForStalledMove:

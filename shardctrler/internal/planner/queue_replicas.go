@@ -76,12 +76,11 @@ func (q *replicaQueue) collectGroup(g topology.Group) {
 		needs = needs[min(1, len(needs)):]
 		q.collectLearner(group, m, c)
 	}
-	maySave := len(learners) == 0 && !hasDamage(observed) && q.mayBeRemovedFirst(g, voters, int(q.state.Policy.Replicas))
+	if q.isBeingEmptied(g, observed) {
+		return
+	}
 	for _, c := range needs {
 		c.Group, c.Bytes = g.ID, q.groupUse(g.ID).servedBytes
-		if maySave && c.Wait == Runs {
-			c.waitFor(blocker{wait: WaitsForRegrouping, group: g.ID})
-		}
 		q.copies = append(q.copies, c)
 	}
 }

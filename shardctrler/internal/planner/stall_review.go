@@ -78,7 +78,7 @@ func (r *stallReview) blockerAdvancedAt(c Copy) time.Time {
 	case WaitsForRepair, WaitsForNodeLimit, WaitsForClusterLimit, WaitsForDisk:
 		// Other copies may free the disk.
 		return r.nodeAdvancedAt[c.WaitNode]
-	case WaitsForGroupLimit, WaitsForRegrouping:
+	case WaitsForGroupLimit:
 		return r.watch.advancedAt[c.WaitGroup]
 	case WaitsForChange, WaitsForRecovery:
 		at := r.watch.advancedAt[c.WaitGroup]

@@ -87,7 +87,7 @@ func BenchmarkUndoneGrowth(b *testing.B) {
 		b.Run(name+"/undo", func(b *testing.B) {
 			for b.Loop() {
 				p := newPlanner(in.State, in.Observed)
-				undoStep{p, p.demand()}.undoGrowth()
+				p.undoGrowth(p.demand())
 			}
 		})
 		b.Run(name+"/stalls", func(b *testing.B) {

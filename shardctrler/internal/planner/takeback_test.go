@@ -328,8 +328,8 @@ func TestBalancingEndsWithTheOrderThatCausedIt(t *testing.T) {
 	}
 }
 
-// The number of groups is rounded to a multiple of the nodes. So a drain may add groups, and a new node may remove some.
-func TestARoundedNumberOfGroupsIsTakenBack(t *testing.T) {
+// An order that is taken back soon has changed no group, although the other number of nodes would suit other groups.
+func TestAnOrderThatIsSoonTakenBackChangesNoGroup(t *testing.T) {
 	for _, c := range []struct {
 		groups uint64
 		nodes  int
@@ -339,8 +339,8 @@ func TestARoundedNumberOfGroupsIsTakenBack(t *testing.T) {
 		f := withTime(newFleet(t, policy, 400*gb, machines(c.nodes, "a", 4, 4000*gb)))
 		before := f.state
 		cost, _ := f.changeMind(c.change, joinTicks+1)
-		if got, want := f.state.ServingGroups(), before.ServingGroups(); !slices.Equal(got, want) || f.state.Config().Num == before.Config().Num {
-			t.Errorf("%d nodes: %v; the groups are %v, want %v after a change", c.nodes, cost, got, want)
+		if got, want := f.state.ServingGroups(), before.ServingGroups(); !slices.Equal(got, want) || f.state.Config().Num != before.Config().Num {
+			t.Errorf("%d nodes: %v; the groups are %v, want %v with the same shards", c.nodes, cost, got, want)
 		}
 	}
 }
