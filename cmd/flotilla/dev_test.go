@@ -33,6 +33,29 @@ func TestDevNamesTheFlagForATakenPort(t *testing.T) {
 	}
 }
 
+func TestDevChoosesItsGroupsUnlessTheUserHas(t *testing.T) {
+	for flags, want := range map[string]string{"": "auto", "--groups 2": "fixed", "--groups 2 --auto-groups": "auto", "--auto-groups=false": "fixed"} {
+		t.Run(flags, func(t *testing.T) {
+			port, ended := strconv.Itoa(porttest.ReserveDevBlock(t)), make(chan int, 1)
+			args := append([]string{"dev", "--nodes", "1", "--data-dir", t.TempDir(), "--base-port", port}, strings.Fields(flags)...)
+			go func() { ended <- run(t.Context(), args, nil, io.Discard, io.Discard) }()
+			t.Cleanup(func() { <-ended })
+			var value string
+			wait.NoError(t, func() error {
+				code, stdout, stderr := runCommand(t, "settings", "--server", "127.0.0.1:"+port)
+				_, value, _ = strings.Cut(stdout, "\ngroups ")
+				if code != exitOK {
+					return errors.New(stderr)
+				}
+				return nil
+			})
+			if !strings.HasPrefix(strings.TrimSpace(value), want) {
+				t.Errorf("the setting groups is %.20q, want %s", value, want)
+			}
+		})
+	}
+}
+
 func TestDevRefusesTheFilesOfOthers(t *testing.T) {
 	for path, want := range map[string]string{"dev.json": "belongs to another program", "node2/log/a": "take over log/a"} {
 		dir := t.TempDir()

@@ -41,13 +41,18 @@ type Options struct {
 	EtcdListen string
 	// Load asks for sample data and a light load.
 	Load bool
-	// AutoGroups changes the setting groups to auto.
+	// AutoGroups changes the setting groups to auto, also for an existing cluster; see startsWithAutoGroups.
 	AutoGroups bool
 	// ReplaceAfter changes the setting replace-after, unless it is zero.
 	ReplaceAfter time.Duration
-	// IsFlagSet reports whether the user has set "nodes", "groups", "shards" or "hash". Such a value must match an
+	// IsFlagSet reports whether the user has set a flag. A value of "nodes", "groups", "shards" or "hash" must then match an
 	// existing cluster.
 	IsFlagSet func(name string) bool
+}
+
+// startsWithAutoGroups reports whether a new cluster chooses its number of groups. It does unless the user has chosen.
+func (o Options) startsWithAutoGroups() bool {
+	return o.AutoGroups || (!o.IsFlagSet("groups") && !o.IsFlagSet("auto-groups"))
 }
 
 // These are the distances of a node's ports from its first one.

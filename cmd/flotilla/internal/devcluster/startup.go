@@ -118,23 +118,23 @@ func withPortAdvice(err error) error {
 // cluster already exists, and only the file is written.
 func (c *cluster) initialize(ctx context.Context, first *node.Node) error {
 	if !first.Initialized() {
-		if err := initWithShape(ctx, first, c.record.Shape); err != nil {
+		if err := initWithShape(ctx, first, c.record.Shape, c.options.startsWithAutoGroups()); err != nil {
 			return fmt.Errorf("init: %w", err)
 		}
 	}
 	return c.record.write(c.dir)
 }
 
-func initWithShape(ctx context.Context, first *node.Node, s Shape) error {
-	if s.Hash == shardmap.XXHash {
-		return first.Init(ctx, s.Shards, replicasFor(s.Nodes), s.Groups)
-	}
+func initWithShape(ctx context.Context, first *node.Node, s Shape, autoGroups bool) error {
 	conn, err := grpc.NewClient(first.Addresses().GRPC, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy())
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	request := &flotillav1.InitRequest{SlotShards: uint32(s.Shards), Replicas: uint32(replicasFor(s.Nodes)), Groups: uint32(s.Groups)}
+	request := &flotillav1.InitRequest{Shards: uint32(s.Shards), Replicas: uint32(replicasFor(s.Nodes)), Groups: uint32(s.Groups), AutoGroups: autoGroups}
+	if s.Hash == shardmap.Slots {
+		request.Shards, request.SlotShards = 0, request.Shards
+	}
 	_, err = flotillav1.NewClusterClient(conn).Init(ctx, request, grpc.WaitForReady(true))
 	return err
 }

@@ -40,15 +40,15 @@ the same command continues with it, including the nodes that were added. After
 an upgrade of Flotilla, earlier releases can no longer open it.
 
 While it runs, "flotilla dev add", "flotilla dev kill" and "flotilla dev start"
-change its nodes from another terminal. With --auto-groups, the cluster adds
-groups for new nodes 10 seconds after the last has joined. With
---replace-after 10s, it soon rebuilds the replicas of a killed node, if it has
-a node to spare. Both flags change settings of the cluster, which it keeps.
+change its nodes from another terminal. The cluster adds groups for new nodes,
+unless it was created with --groups. With --replace-after 10s, it soon rebuilds
+the replicas of a killed node, if it has a node to spare. That flag and
+--auto-groups change settings of the cluster, which it keeps.
 
 --load writes the keys sample:user:0 to sample:user:9999, and then reads and
 writes them 200 times a second. It prints the results every 10 seconds.`,
 		Example: `  flotilla dev
-  flotilla dev --load --auto-groups --replace-after 10s
+  flotilla dev --load --replace-after 10s
   flotilla dev --nodes 5 --data-dir ./data`,
 		Args: cli.CheckArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
@@ -73,7 +73,7 @@ writes them 200 times a second. It prints the results every 10 seconds.`,
 	}
 	flags := command.Flags()
 	flags.IntVar(&o.Nodes, "nodes", 3, "number of nodes")
-	flags.IntVar(&o.Groups, "groups", 4, "number of groups that hold the data")
+	flags.IntVar(&o.Groups, "groups", 4, "a fixed number of groups that hold the data; without this flag, the cluster begins with 4 and adjusts the number by itself")
 	flags.IntVar(&o.Shards, "shards", 256, "number of shards, a power of two")
 	flags.StringVar(&o.hashName, "hash", shardmap.XXHash.String(), "how keys are assigned to shards: xxhash or slots; see flotilla init")
 	flags.StringVar(&o.DataDir, "data-dir", "", "keep the data in this `DIR` (default: a temporary one, deleted at the end)")
@@ -81,7 +81,7 @@ writes them 200 times a second. It prints the results every 10 seconds.`,
 	flags.StringVar(&o.EtcdListen, "etcd-listen", "", "loopback `HOST:PORT` at which the first node serves etcd clients (default: closed)")
 	flags.BoolVar(&o.Pprof, "pprof", false, "serve Go profiles at /debug/pprof on the HTTP ports")
 	flags.BoolVar(&o.Load, "load", false, "write sample data, and keep a light load on it")
-	flags.BoolVar(&o.AutoGroups, "auto-groups", false, "let the cluster add and remove groups as nodes come and go")
+	flags.BoolVar(&o.AutoGroups, "auto-groups", false, "let the cluster adjust its number of groups even with --groups, or if it is fixed in --data-dir")
 	flags.DurationVar(&o.ReplaceAfter, "replace-after", 0, "rebuild the replicas of a node on other nodes after it was down for this long (default: 5m)")
 	addMemoryFlag(flags, &o.Memory)
 	o.log.add(flags, "warn")
