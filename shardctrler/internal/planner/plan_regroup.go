@@ -2,6 +2,7 @@ package planner
 
 import (
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"time"
@@ -55,8 +56,9 @@ type demand struct {
 	initial int
 	// downNodes and drainedNodes count the nodes that may return, which the field nodes does not include.
 	downNodes, drainedNodes int
-	// isZoned is true if there are several zones, and every group needs a replica in each.
-	isZoned bool
+	// isZoned is true if all nodes have zones, there are several, and every group needs a replica in each. hasEqualZones is
+	// true if each has as many nodes as the others.
+	isZoned, hasEqualZones bool
 	// isBusy is true if requests take at least mergeUtilization of the cores.
 	isBusy bool
 }
@@ -66,7 +68,7 @@ func (view *clusterView) demand() demand {
 	s := view.state
 	d := demand{nodes: len(view.liveCandidates), shards: len(s.Shards), bytes: view.bytes, initial: int(s.Policy.Groups)}
 	d.cores, _ = view.liveCores()
-	zones := make(map[string]bool)
+	zones := make(map[string]int)
 	for _, n := range s.Nodes {
 		switch {
 		case n.State == shardmap.NodeRemoved:
@@ -76,9 +78,10 @@ func (view *clusterView) demand() demand {
 		case !view.isLive(n.ID):
 			d.downNodes++
 		}
-		zones[n.Zone] = true
+		zones[n.Zone]++
 	}
-	d.isZoned = len(zones) > 1 && len(zones) <= int(s.Policy.Replicas)
+	d.isZoned = zones[""] == 0 && len(zones) > 1 && len(zones) <= int(s.Policy.Replicas)
+	d.hasEqualZones = len(slices.Compact(slices.Collect(maps.Values(zones)))) == 1
 	work := int64(0)
 	for _, g := range s.DataGroups() {
 		work += view.observed.Strains.Group(g.ID).Work.AtLeader
@@ -137,12 +140,14 @@ func (d demand) groupsNear(groups float64) int {
 func (d demand) wantedGroups(current int) (want int, isLacking bool) {
 	best, perNode := d.groupsNear(d.neededGroups()), float64(current)/float64(d.nodes)
 	isEnough := float64(current)*groupsTolerance >= d.neededGroups()
+	// Equal zones get two groups for each node only when groups are added anyway, which spares the next node that wave.
+	isTooCoarse := current < d.perNodeMin()*d.nodes && !d.hasEqualZones
 	switch {
 	case d.needsGroupPerShard():
 		return d.shards, current < d.shards
 	case current == d.initial && isEnough && current >= d.nodes:
 		return current, false
-	case current < best && (!isEnough || current < d.perNodeMin()*d.nodes):
+	case current < best && (!isEnough || current < d.nodes || isTooCoarse):
 		return best, true
 	case d.downNodes+d.drainedNodes > 0:
 		return current, false

@@ -84,6 +84,8 @@ func TestTheNumberOfGroups(t *testing.T) {
 		{"an idle cluster has shrunk", demand{nodes: 6, cores: 48, bytes: gb}, 48, 48, false},
 		{"a busy cluster has shrunk", demand{nodes: 6, cores: 48, bytes: gb, isBusy: true}, 48, 6, false},
 		{"a nearly empty cluster has shrunk", demand{nodes: 6, cores: 48, bytes: mb}, 48, 6, false},
+		{"nine nodes get equal zones", demand{nodes: 9, cores: 18, isZoned: true, hasEqualZones: true}, 9, 9, false},
+		{"ten nodes get zones", demand{nodes: 10, cores: 20, isZoned: true}, 10, 20, true},
 		{"a fifth node", demand{nodes: 5, cores: 10}, 4, 5, true},
 		{"a little more data", demand{nodes: 3, cores: 6, bytes: 16 * 14 * gb}, 12, 12, false},
 		{"a quarter more data", demand{nodes: 3, cores: 6, bytes: 16 * 16 * gb}, 12, 15, true},
@@ -105,7 +107,7 @@ func TestTheNumberOfGroups(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	for range 10_000 {
 		d := demand{nodes: 1 + random.IntN(300), shards: 16 << random.IntN(13), bytes: random.Int64N(1 << (30 + random.IntN(16))), downNodes: random.IntN(4) / 3,
-			initial: 4, isZoned: random.IntN(2) == 0, isBusy: random.IntN(2) == 0}
+			initial: 4, isZoned: random.IntN(2) == 0, hasEqualZones: random.IntN(2) == 0, isBusy: random.IntN(2) == 0}
 		d.cores = float64(d.nodes + random.IntN(32*d.nodes))
 		current := 1 + random.IntN(min(d.shards, 4<<random.IntN(12)))
 		want, _ := d.wantedGroups(current)
