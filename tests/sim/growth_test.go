@@ -235,9 +235,12 @@ func growAndShrink(t *testing.T, seed uint64) {
 		return !slices.ContainsFunc(g.state().Groups, func(group ctrltest.Group) bool { return group.HasMember(last.id) })
 	})
 	g.lose(last)
-	g.waitUntil("groups leave", func() bool {
-		return slices.ContainsFunc(g.state().Groups, func(g ctrltest.Group) bool { return g.Leaving })
-	})
+	// The moves take less than a second, so waitUntil could miss them.
+	for began := g.now; len(g.state().ServingGroups()) > 5; g.advance(50 * time.Millisecond) {
+		if g.now-began > stableWithin {
+			t.Fatalf("seed %d: no group is removed; events: %+v", seed, g.state().Events)
+		}
+	}
 	crashUntilGroups(5)
 	g.finish()
 }
