@@ -235,12 +235,16 @@ func growAndShrink(t *testing.T, seed uint64) {
 		return !slices.ContainsFunc(g.state().Groups, func(group ctrltest.Group) bool { return group.HasMember(last.id) })
 	})
 	g.lose(last)
+	// Groups are evened out only at rest, which the crashes at steps of transactions would prevent for good.
+	faultRate := g.txns.leaderFaultRate
+	g.txns.leaderFaultRate = 0
 	// The moves take less than a second, so waitUntil could miss them.
 	for began := g.now; len(g.state().ServingGroups()) > 5; g.advance(50 * time.Millisecond) {
 		if g.now-began > stableWithin {
 			t.Fatalf("seed %d: no group is removed; events: %+v", seed, g.state().Events)
 		}
 	}
+	g.txns.leaderFaultRate = faultRate
 	crashUntilGroups(5)
 	g.finish()
 }
