@@ -14,8 +14,8 @@ func TestAGrowthIsTakenBackWhileNodesCrash(t *testing.T) { growAndTakeBack(t, *f
 
 func growAndTakeBack(t *testing.T, seed uint64) {
 	g := newGrowth(t, seed, 64 /* shards */)
-	// Every other move stays in its first copy, so that the new groups are not filled.
-	g.hardware.dropsPull = func(q *flotillav1.PullRequest) bool { return q.GetShard()%2 == 0 }
+	// Half of the moves stay in their first copy, so that neither new group is filled. The two may get the shards in turns.
+	g.hardware.dropsPull = func(q *flotillav1.PullRequest) bool { return q.GetShard()%4 < 2 }
 	g.join(3)
 	for began := g.now; len(g.state().MovesUnderWay()) == 0; g.advance(time.Millisecond) {
 		if g.now-began > stableWithin {
