@@ -45,41 +45,45 @@ func (h *Host) TakeCheckpoint(_ context.Context, group raft.GroupID, holder raft
 	if !ok {
 		return 0, ErrNoGroup
 	}
-	cannotReach := func(p raft.ProgressStatus) bool { return p.Member.Replica == holder && p.State == raft.Snapshot }
-	ran := r.worker.run(func() {
-		if r.phase != running {
-			err = &NotLeaderError{Group: group}
-			return
-		}
-		if slices.ContainsFunc(r.core.Status().Progress, cannotReach) {
-			// The holder needs a snapshot, so it would never reach the checkpoint, and would refuse the snapshot while
-			// it waits.
-			err = repair.ErrLags
-			return
-		}
-		index, _, err = r.core.ProposeNoop(binary.AppendUvarint([]byte{checkpointTag}, uint64(holder)))
-		switch {
-		case errors.Is(err, raft.ErrNotLeader):
-			err = r.notLeader()
-		case err != nil:
-			err = fmt.Errorf("%w: %w", ErrBusy, err)
-		}
-		r.idleTicks = 0
-		r.worker.touch(r)
-	})
-	if !ran {
+	if !r.worker.run(func() { index, err = r.proposeCheckpoint(holder) }) {
 		return 0, ErrStopped
 	}
 	return index, err
 }
 
-// keepViewIfCheckpoint keeps a view if the entry that the applier has just applied is a checkpoint.
+// proposeCheckpoint appends a checkpoint to the log. Only the worker may call it.
+func (r *replica) proposeCheckpoint(holder raft.ReplicaID) (raft.Index, error) {
+	if r.phase != running {
+		return 0, &NotLeaderError{Group: r.key.Group}
+	}
+	cannotReach := func(p raft.ProgressStatus) bool { return p.Member.Replica == holder && p.State == raft.Snapshot }
+	if slices.ContainsFunc(r.core.Status().Progress, cannotReach) {
+		// The holder needs a snapshot, so it would never reach the checkpoint, and would refuse the snapshot while it
+		// waits.
+		return 0, repair.ErrLags
+	}
+	index, _, err := r.core.ProposeNoop(binary.AppendUvarint([]byte{checkpointTag}, uint64(holder)))
+	switch {
+	case errors.Is(err, raft.ErrNotLeader):
+		err = r.notLeader()
+	case err != nil:
+		err = fmt.Errorf("%w: %w", ErrBusy, err)
+	}
+	r.idleTicks = 0
+	r.worker.touch(r)
+	return index, err
+}
+
+// keepViewIfCheckpoint keeps a view if the entry that the applier has just applied is a checkpoint. The leader that has
+// taken it for a snapshot opens that instead.
 func (r *replica) keepViewIfCheckpoint(e *raft.Entry) {
 	holder, ok := checkpointHolder(e)
 	if !ok {
 		return
 	}
-	r.keepView(e.Index)
+	if !r.openWantedSnapshot(e.Index) {
+		r.keepView(e.Index)
+	}
 	if holder == r.key.Replica {
 		r.apply.reachedHold(e.Index)
 	}
@@ -122,7 +126,7 @@ func (h *Host) ReadCheckpoint(ctx context.Context, c transport.Checkpoint, req t
 	switch {
 	case kept != nil:
 		defer func() { h.views.release(kept, h.now()) }()
-		return readPiece(ctx, r.state, kept.view, req, newPieceScan(ctx, &h.opts, req))
+		return readPiece(ctx, r.state, kept.view, req, h.newPieceScan(ctx, req, kept.openedAt))
 	case exists:
 		return transport.Piece{Status: transport.PiecePending}, nil
 	case halted:

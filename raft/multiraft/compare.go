@@ -94,6 +94,9 @@ func (h *Host) CompareTrusting(ctx context.Context, group raft.GroupID, keys sta
 		return Comparison{}, errNoPeers
 	}
 	c, basis := r.compare(ctx, keys, checkpointWait, trusted, !pace.IsUrgent(ctx))
+	if i := basis.Readings.Local(); i >= 0 && c.Replicas[i].Finding == Equal {
+		r.worker.run(func() { r.repair.offers.LeaderWasRight(repair.UpTo(keys, c.Next)) })
+	}
 	return c, basis.Err
 }
 
@@ -193,14 +196,19 @@ func (rs *readers) forEach(readings repair.Readings, call func(int, *repair.Read
 	calls.Wait()
 }
 
-// readAll reads from all replicas concurrently, and retries those that have not reached the checkpoint yet.
-func (rs *readers) readAll(ctx context.Context, keys statestore.KeyRange, grace time.Duration, isPaced bool) {
-	h := rs.h
-	req := transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: h.opts.Limits.CompareBytes, DigestOnly: true}
-	if isPaced && h.opts.Pacer != nil {
+// digestRequest returns the request for the digest of the first piece of a range.
+func (rs *readers) digestRequest(keys statestore.KeyRange, isPaced bool) transport.PieceRequest {
+	req := transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: rs.h.opts.Limits.CompareBytes, DigestOnly: true}
+	if isPaced && rs.h.opts.Pacer != nil {
 		req.Paced = true
 		req.BytesMax = rs.pacedPieceBytes()
 	}
+	return req
+}
+
+// readAll reads from all replicas concurrently, and retries those that have not reached the checkpoint yet.
+func (rs *readers) readAll(ctx context.Context, keys statestore.KeyRange, grace time.Duration, isPaced bool) {
+	h, req := rs.h, rs.digestRequest(keys, isPaced)
 	pending := slices.DeleteFunc(slices.Clone(rs.readings), func(a *repair.Reading) bool { return a.Err != nil })
 	patience := repair.Patience{Grace: grace}
 	err := h.poll(ctx, checkpointWait, func() (done bool, err error) {

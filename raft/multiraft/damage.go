@@ -3,6 +3,7 @@ package multiraft
 import (
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -27,8 +28,11 @@ type Repair struct {
 type repairState struct {
 	// schedule says when the replica tries a patch or accepts a snapshot. Only the worker uses it.
 	schedule repair.Schedule
-	// snapshotChecks has an element for each follower that waits for a snapshot. Only the worker uses it.
-	snapshotChecks repair.SnapshotChecks
+	// offers has an element for each follower that waits for a snapshot. Only the worker uses it.
+	offers repair.Offers
+	// snapshotsWanted maps the index of a checkpoint to the channel of a sender that waits for the snapshot there.
+	// Whoever deletes an element owns it.
+	snapshotsWanted sync.Map
 	// lost holds the unreadable ranges that no member could supply. Host.Lost returns them.
 	lost atomic.Pointer[[]statestore.KeyRange]
 	// haltErr is the error with which the state machine has last failed.

@@ -35,8 +35,8 @@
 //	trimmer     One goroutine. It decides which part of the log can be deleted, and when to flush
 //	            the state store.
 //	watchdog    One goroutine. It checks that workers, appliers and the log make progress.
-//	snapshots   At most SnapshotSendsMax goroutines stream snapshots to followers. An incoming
-//	            snapshot runs in a goroutine of the transport.
+//	snapshots   At most SnapshotSendsMax goroutines stream snapshots to followers. Each has another
+//	            one that asks its witnesses. An incoming snapshot runs in a goroutine of the transport.
 //
 // No lock is held during calls to a store, the transport, a state machine or a callback.
 //
@@ -105,8 +105,10 @@
 // # Snapshots
 //
 // If the leader's log no longer has a follower's next entry, the leader streams a snapshot of the
-// state store. With Options.Peers, it first compares its state with the other replicas (witness.go), so that a wrong record
-// cannot gain a majority. It sends nothing while they disagree. If no other replica can be read, it sends what it has.
+// state store. With Options.Peers, other replicas confirm it meanwhile, so that a wrong record cannot gain a majority
+// (witness.go). The snapshot is then the state at a checkpoint (see below). One witness at a time computes the digests of
+// its view there, and the leader sends the end mark only if the records that it has sent have the same. Otherwise it
+// compares the replicas, and sends nothing while they disagree. If no other replica can be read, it sends what it has.
 // The follower then does the following:
 //
 //  1. The worker decides whether the snapshot is wanted.

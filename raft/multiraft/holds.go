@@ -9,7 +9,6 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/flow/pace"
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
 // This file lets the cluster pause (hold) the snapshot for a learner; see Options.IsHeld. A snapshot that has not begun
@@ -49,7 +48,7 @@ var (
 type learnerTransfer struct {
 	sender   *snapshotSender
 	request  *sendRequest
-	snapshot *statestore.Snapshot
+	snapshot outgoingSnapshot
 	// parkedAt is when the transfer was parked. It is zero while the transfer runs.
 	parkedAt time.Time
 	// endReason is why the method next has given the transfer up, or nil.
@@ -72,7 +71,7 @@ type learnerTransfer struct {
 // may be wrong, it sends no snapshot. A learner that applies the log is then the only way to get another copy.
 func (r *replica) snapshotsLearners() bool {
 	isOn := r.worker.h.opts.SnapshotLearners
-	return isOn != nil && r.key.Group != raft.ConfigGroup && isOn() && !r.repair.snapshotChecks.IsLeaderUnfit(r.worker.now)
+	return isOn != nil && r.key.Group != raft.ConfigGroup && isOn() && !r.repair.offers.IsLeaderUnfit(r.worker.now)
 }
 
 // isForVoter reports whether the receiver of a snapshot votes.
@@ -95,9 +94,14 @@ func (t *learnerTransfer) next() ([]byte, error) {
 	}
 	if !t.request.isHeld() {
 		t.unpark()
-		chunk, err := t.snapshot.Next()
+		chunk, err := t.snapshot.next()
 		t.sentBytes += int64(len(chunk))
-		return chunk, cmp.Or(err, t.pace.spend(t.sender.ctx, len(chunk), t.sentBytes))
+		err = cmp.Or(err, t.pace.spend(t.sender.ctx, len(chunk), t.sentBytes))
+		if w := t.snapshot.witnesses; w != nil {
+			// A transfer that must hurry cannot wait for witnesses that pause.
+			w.mayPause.Store(t.pace.mayPause)
+		}
+		return chunk, err
 	}
 	if t.endReason = t.park(); t.endReason != nil {
 		return nil, t.endReason

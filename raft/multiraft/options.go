@@ -58,7 +58,7 @@ type Options struct {
 	// has the same restrictions as OnLeader.
 	OnPartners func()
 	// OnDifference is called at the leader for each comparison that finds a replica Different or Disputed, including
-	// those that the host makes before a repair. It may block, which delays only that comparison.
+	// those that the host makes for a snapshot. It may block, which delays only that comparison.
 	OnDifference func(raft.GroupID, Comparison)
 	// OnRepair is called when a damaged replica on this node has been repaired. It has the same restrictions as
 	// OnLeader.

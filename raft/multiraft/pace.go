@@ -8,7 +8,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/flow/pace"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft/internal/repair"
-	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
@@ -48,9 +47,12 @@ func (rs *readers) pacedPieceBytes() int64 {
 	return min(max(limit/pacedPiecesPerSecond, pacedPieceBytesMin), h.opts.Limits.CompareBytes)
 }
 
-// newPieceScan returns what paces the read of a piece.
-func newPieceScan(ctx context.Context, o *Options, req transport.PieceRequest) *pace.Scan {
-	if !req.Paced || o.Pacer == nil {
+// newPieceScan returns what paces the read of a piece, from a view that was opened at the given time. The reads of a
+// long-lived view do not pause if the outdated files that it keeps could fill the disk.
+func (h *Host) newPieceScan(ctx context.Context, req transport.PieceRequest, openedAt time.Time) *pace.Scan {
+	o := &h.opts
+	mustHurry := h.now().Sub(openedAt) > viewIdleMax && h.lacksRoom()
+	if !req.Paced || o.Pacer == nil || mustHurry {
 		return new(pace.Scan)
 	}
 	scan, deadline := o.Pacer.NewScan(ctx, pace.NotACopy), o.Clock().Add(piecePausesMax)
@@ -71,7 +73,7 @@ func (s *snapshotSender) isUrgentWaiting() bool {
 	return slices.ContainsFunc(s.waiting, func(req sendRequest) bool { return req.isUrgent() && s.canBegin(&req, now) })
 }
 
-// isPaced reports whether a snapshot, and the comparison before it, may pause for clients. A worker must not call it.
+// isPaced reports whether a snapshot, and the reads that check it, may pause for clients. A worker must not call it.
 func (req *sendRequest) isPaced() (isPaced bool) {
 	r, o := req.r, &req.r.worker.h.opts
 	if o.Pacer == nil || req.isUrgent() || r.worker.h.snapshotSender.isUrgentWaiting() {
@@ -85,18 +87,16 @@ func (req *sendRequest) isPaced() (isPaced bool) {
 	return isPaced
 }
 
-// compare compares one range among the replicas, as the leader does before it sends a snapshot. The replicas pace such
-// reads as ordinary background work, which may be slower than the minimum rate for copying a replica. In that case they are
-// told not to pause, and the leader pauses at that minimum rate instead.
-func (req *sendRequest) compare(ctx context.Context, keys statestore.KeyRange) repair.Comparison {
-	r, pacer := req.r, req.r.worker.h.opts.Pacer
-	isPaced, voters := req.isPaced(), *r.voters.Load()
-	isHurried := isPaced && pacer.IsRaised(pace.Checking, voters...)
-	c, basis := r.compare(ctx, keys, repair.WitnessGrace, 0 /* trust no node */, isPaced && !isHurried)
+// paceCheck runs a read that checks a copy. The replicas pace such reads as ordinary background work, which may be slower
+// than the minimum rate for copying a replica. In that case they are told not to pause, and the leader pauses at that
+// minimum rate instead.
+func (r *replica) paceCheck(ctx context.Context, mayPause bool, read func(isPaced bool) (bytes int64)) {
+	pacer := r.worker.h.opts.Pacer
+	isHurried := mayPause && pacer.IsRaised(pace.Checking, *r.voters.Load()...)
+	bytes := read(mayPause && !isHurried)
 	if isHurried {
-		_ = pacer.Spend(ctx, pace.Checking, pace.Cost(c.Bytes)) // The caller notices by itself that ctx has ended.
+		_ = pacer.Spend(ctx, pace.Checking, pace.Cost(bytes)) // The caller notices by itself that ctx has ended.
 	}
-	return basis
 }
 
 // needsRepair reports whether a group is short of healthy replicas, so that a learner restores its redundancy.
@@ -143,9 +143,14 @@ func (p *transferPace) spend(ctx context.Context, chunkBytes int, sentBytes int6
 // files that the state store had when it began.
 func (p *transferPace) hasRoom(sentBytes int64) bool {
 	h := p.request.r.worker.h
-	if h.trimmer.diskFull.Load() || (h.opts.PinsTooMuch != nil && h.opts.PinsTooMuch()) {
+	if h.lacksRoom() {
 		return false
 	}
 	backlogBytesMax := min(max(backlogBytesFree, sentBytes/hurryDivisor), h.opts.Limits.LogKeepBytes/parkedLogDivisor)
 	return p.backlogBytes <= backlogBytesMax
+}
+
+// lacksRoom reports whether work that keeps old files of the state store should end as soon as it can.
+func (h *Host) lacksRoom() bool {
+	return h.trimmer.diskFull.Load() || (h.opts.PinsTooMuch != nil && h.opts.PinsTooMuch())
 }

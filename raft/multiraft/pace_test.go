@@ -1,12 +1,15 @@
 package multiraft
 
 import (
+	"context"
 	"testing"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/flow/pace"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft/internal/repair"
+	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
 func TestWhenALearnerIsARepair(t *testing.T) {
@@ -90,5 +93,54 @@ func TestASnapshotDoesNotPauseWhileOneForAVoterWaits(t *testing.T) {
 	host.snapshotSender.waiting = []sendRequest{forLearner, forVoter}
 	if forLearner.isPaced() {
 		t.Error("the snapshot pauses, although one for a voter waits")
+	}
+}
+
+// The learner's copy is no repair, so its witness pauses for clients until the leader lacks room.
+func TestWitnessesHurryWithTheirSnapshot(t *testing.T) {
+	for _, lacksRoom := range []bool{false, true} {
+		bubble.Test(t, func(t *testing.T) {
+			w := newConfirmWorld(t, func(o *Options) { o.Pacer = pace.New() })
+			w.nodes[1].host.SpareRoom(lacksRoom)
+			w.beforeRead = func(ctx context.Context, _ raft.NodeID) { _ = w.sleep(ctx, parkedPause) }
+			w.addLearner()
+			w.wantConfirmed(1)
+			w.run(time.Second)
+			if isPaced := w.pacedReads >= confirmRecords; isPaced == lacksRoom {
+				t.Errorf("%d reads were paced, and the leader lacks room: %t", w.pacedReads, lacksRoom)
+			}
+		})
+	}
+}
+
+// A voter is down, so the learner's copy is a repair.
+func TestTheWitnessOfAHeldSnapshotPauses(t *testing.T) {
+	for _, isHeld := range []bool{false, true} {
+		bubble.Test(t, func(t *testing.T) {
+			w := newConfirmWorld(t, func(o *Options) { o.Pacer = pace.New() })
+			w.crash(3)
+			w.isHeld = isHeld
+			w.beforeRead = func(ctx context.Context, _ raft.NodeID) { _ = w.sleep(ctx, parkedPause) }
+			w.addLearner()
+			w.idle(10 * time.Second)
+			if isPaced := w.pacedReads > 0; isPaced != isHeld {
+				t.Errorf("%d reads were paced, and the snapshot is held: %t", w.pacedReads, isHeld)
+			}
+			w.isHeld = false
+			w.wantConfirmed(1)
+			w.run(time.Second)
+		})
+	}
+}
+
+func TestAWitnessHurriesIfItsViewIsOldAndItLacksRoom(t *testing.T) {
+	w := newHeldWorld(t, 0 /* logKeepBytes */, func(o *Options) { o.Pacer = pace.New() })
+	pauses := func(age time.Duration) bool {
+		return w.nodes[3].host.newPieceScan(t.Context(), transport.PieceRequest{Paced: true}, w.now.Add(-age)).IsUrgent != nil
+	}
+	withRoom := pauses(time.Hour)
+	w.pinsTooMuch = true
+	if !withRoom || !pauses(time.Second) || pauses(time.Hour) {
+		t.Errorf("an old view pauses with room: %t, without: %t; a new one without: %t", withRoom, pauses(time.Hour), pauses(time.Second))
 	}
 }

@@ -54,7 +54,7 @@ type snapshotSender struct {
 	// entry.
 	marks  map[raft.ReplicaKey]sendMarks
 	closed bool
-	// comparing lists the sends that wait while the leader compares its state with other replicas; see mayOverwrite.
+	// comparing lists the sends that wait while the leader compares its state with other replicas; see witness.go.
 	comparing []sendRequest
 	// parked lists the transfers to learners that are paused (held) by Options.IsHeld. They do not count as running.
 	parked []*learnerTransfer
@@ -75,8 +75,8 @@ func (s *snapshotSender) enqueue(r *replica, to raft.Member, forRepair bool) {
 	s.mu.Lock()
 	if _, known := s.marks[r.key][to.Replica]; !known {
 		s.setMark(r.key, to.Replica, 0)
-		check := r.repair.snapshotChecks.Of(to.Replica)
-		s.waiting = append(s.waiting, sendRequest{r: r, to: to, forRepair: forRepair, notBefore: check.NextOffer(), failed: check.IsBlocked()})
+		notBefore, isBlocked := r.repair.offers.NextAttempt(to.Replica)
+		s.waiting = append(s.waiting, sendRequest{r: r, to: to, forRepair: forRepair, notBefore: notBefore, failed: isBlocked})
 	}
 	s.mu.Unlock()
 	// For a dead node, PeerUp starts the send. Avoid scanning the queue until then, because thousands of groups may
@@ -139,8 +139,7 @@ func (s *snapshotSender) runManual() {
 	}
 }
 
-// sendNext streams the snapshot that has waited longest, among those that can begin. It returns false if there is none. A
-// snapshot is witnessed if a comparison has found the sender's state equal to that of another replica.
+// sendNext streams the snapshot that has waited longest, among those that can begin. It returns false if there is none.
 func (s *snapshotSender) sendNext() bool {
 	req, ok := s.nextDue()
 	if !ok {
@@ -155,14 +154,10 @@ func (s *snapshotSender) sendNext() bool {
 		s.reportResult(req, 0, false /* ok */)
 		return true
 	}
-	isAllowed, isWitnessed := req.r.mayOverwrite(s.ctx, req)
-	if !isAllowed {
-		s.reportResult(req, 0, false /* ok */)
-		return true
-	}
-	req.startedAt, req.parkedFor = s.h.now(), 0
-	index, err := s.stream(&req, isWitnessed)
+	index, err := s.offer(&req)
 	switch {
+	case errors.Is(err, errWithheld):
+		s.reportResult(req, 0, false /* ok */)
 	case err == nil:
 		s.h.stats.snapshotsSent.Add(1)
 		s.h.log.Info("snapshot sent", "group", req.r.key.Group, "to", req.to.Replica, "peer", req.to.Node, "index", index)
@@ -201,29 +196,39 @@ func (s *snapshotSender) nextDue() (sendRequest, bool) {
 	return sendRequest{}, false
 }
 
-// stream sends the current state of the replica.
-func (s *snapshotSender) stream(req *sendRequest, isWitnessed bool) (raft.Index, error) {
-	snapshot, err := req.r.state.Snapshot()
+// stream sends the current state of the replica, as the plan says.
+func (s *snapshotSender) stream(req *sendRequest, plan repair.Plan) (raft.Index, error) {
+	req.startedAt, req.parkedFor = s.h.now(), 0
+	snapshot, err := s.open(req, plan)
 	if err != nil {
 		return 0, err
 	}
 	defer snapshot.Close()
-	s.mu.Lock()
-	s.setMark(req.r.key, req.to.Replica, snapshot.Mark.Index)
-	s.mu.Unlock()
-	req.r.worker.inbox.call(req.r.pinNow)
+	s.keepLogAfter(req, snapshot.Mark.Index)
 	header := transport.SnapshotHeader{
-		Group: req.r.key.Group, From: req.r.key.Replica, To: req.to.Replica,
-		Term: req.r.published.Load().Term, Mark: snapshot.Mark, Unconfirmed: req.r.state.Unconfirmed(), Witnessed: isWitnessed,
+		Group: req.r.key.Group, From: req.r.key.Replica, To: req.to.Replica, Term: req.r.published.Load().Term, Mark: snapshot.Mark,
+		Unconfirmed: plan.Action == repair.CopyUnconfirmed || req.r.state.Unconfirmed(), Witnessed: plan.Action == repair.Copy,
 	}
 	s.h.log.Info("sending snapshot", "group", header.Group, "to", header.To, "peer", req.to.Node, "index", snapshot.Mark.Index)
-	if s.h.opts.IsHeld == nil || req.isForVoter() {
-		return snapshot.Mark.Index, s.h.opts.Transport.SendSnapshot(s.ctx, req.to.Node, header, snapshot.Next)
-	}
 	transfer := &learnerTransfer{sender: s, request: req, snapshot: snapshot, pace: transferPace{request: req}}
 	defer transfer.unpark()
-	err = s.h.opts.Transport.SendSnapshot(s.ctx, req.to.Node, header, transfer.next)
-	return snapshot.Mark.Index, cmp.Or(transfer.endReason, err)
+	next := transfer.next
+	if s.h.opts.IsHeld == nil || req.isForVoter() {
+		next = snapshot.next
+	}
+	err = s.h.opts.Transport.SendSnapshot(s.ctx, req.to.Node, header, func() ([]byte, error) {
+		snapshot.witnesses.begin()
+		return next()
+	})
+	return snapshot.Mark.Index, cmp.Or(snapshot.witnesses.end(), transfer.endReason, err)
+}
+
+// keepLogAfter keeps the entries that follow the snapshot of a send. The index 0 keeps none.
+func (s *snapshotSender) keepLogAfter(req *sendRequest, index raft.Index) {
+	s.mu.Lock()
+	s.setMark(req.r.key, req.to.Replica, index)
+	s.mu.Unlock()
+	req.r.worker.inbox.call(req.r.pinNow)
 }
 
 // retryLater schedules another attempt after a failure.
@@ -246,7 +251,7 @@ func (s *snapshotSender) reportResult(req sendRequest, index raft.Index, ok bool
 		if r.phase == running {
 			r.core.SnapshotDone(req.to.Replica, index, ok)
 			if ok {
-				r.repair.snapshotChecks.Forget(req.to.Replica)
+				r.repair.offers.Forget(req.to.Replica)
 				now := s.h.now()
 				r.catchUps.keepLogFor(req.to, index, now, now.Sub(req.startedAt)-req.parkedFor)
 			} else {

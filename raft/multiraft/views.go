@@ -11,7 +11,7 @@ import (
 )
 
 // Views are limited, because each one pins write buffers and files of the state store. A view is normally released
-// within a second.
+// within a second. That for a snapshot lasts until the witnesses have read the state once.
 const (
 	// viewIdleMax is how long a view is kept if nobody reads it.
 	viewIdleMax = time.Minute
@@ -36,6 +36,7 @@ type views struct {
 type keptView struct {
 	id       transport.Checkpoint
 	view     *statestore.View
+	openedAt time.Time
 	lastUsed time.Time
 	// borrowed is true while a reader uses the view. If the view is dropped meanwhile, that reader closes it.
 	borrowed bool
@@ -50,7 +51,7 @@ func (vs *views) add(id transport.Checkpoint, now time.Time, openView func() *st
 		return
 	}
 	evicted := vs.toEvict(id.Replica)
-	added := &keptView{id: id, lastUsed: now, borrowed: true}
+	added := &keptView{id: id, openedAt: now, lastUsed: now, borrowed: true}
 	vs.kept = append(vs.kept, added)
 	vs.unclosed.Add(1)
 	vs.mu.Unlock()

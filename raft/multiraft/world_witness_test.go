@@ -38,6 +38,27 @@ func TestAWrongLeaderSendsNoSnapshotToALaggingFollower(t *testing.T) {
 	w.wantValues("k9", "settled", "settled", "settled")
 }
 
+// A record of the leader goes wrong at each moment of a snapshot in turn. It is the first key, which is read first.
+func TestARecordThatGoesWrongDuringASnapshotGetsNoMajority(t *testing.T) {
+	for delay := time.Duration(0); ; delay += 4 * time.Millisecond {
+		w := newComparedWorld(t, keepNoLog)
+		w.leaveBehind(3)
+		w.startNode(3)
+		w.run(delay)
+		if w.nodes[3].host.Stats().SnapshotsInstalled > 0 {
+			return
+		}
+		w.corrupt(1, "!first", []byte("w"))
+		w.idle(3 * time.Second)
+		if _, err := w.nodes[1].host.Compare(t.Context(), 2, nil); err != nil {
+			t.Fatal(err)
+		}
+		if _, isCopied, _ := w.stateOf(3).Get([]byte("!first")); isCopied || w.stateOf(2).Different() {
+			t.Fatalf("after %v: the record was copied: %t, the right replica was outvoted: %t", delay, isCopied, w.stateOf(2).Different())
+		}
+	}
+}
+
 func TestASnapshotWithoutAWitnessIsNotDelayed(t *testing.T) {
 	w := newComparedWorld(t, keepNoLog)
 	w.leaveBehind(3)
@@ -63,6 +84,10 @@ func TestDamageAtAWitnessDoesNotEndTheComparison(t *testing.T) {
 func TestALearnerIsQueuedWhileItsLeaderCompares(t *testing.T) {
 	w := newComparedWorld(t, keepNoLog)
 	w.leaveBehind(3)
+	// A marked leader compares the replicas first.
+	if err := w.stateOf(1).SetUnconfirmed(true); err != nil {
+		t.Fatal(err)
+	}
 	w.startNode(3)
 	leader := w.nodes[1].host
 	w.until("the comparison has begun", func() bool { return len(leader.views.kept) > 0 })
@@ -148,7 +173,7 @@ func TestAnOperatorDecidesADispute(t *testing.T) {
 				t.Fatalf("trusting a replica that cannot be read gave the verdicts %+v, want a dispute, and NeedsCopy for node 3", v)
 			}
 			w.trust(trusted)
-			w.idle(repair.DisputePause + 5*time.Second)
+			w.idle(5 * time.Second)
 			w.wantValues("k9", want, want, want)
 			w.wantFindings(Equal, Equal, Equal)
 		}

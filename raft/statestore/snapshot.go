@@ -28,7 +28,8 @@ type Snapshot struct {
 	resumeKey []byte
 	// chunksMax is how many chunks one iterator reads. It is iterChunks, or less in tests.
 	chunksMax int
-	ended     bool
+	// isRead is true once all records are encoded, and ended once the end mark is.
+	isRead, ended bool
 	// err is the first failure. There is no retry, because a new iterator would repeat records.
 	err error
 }
@@ -59,14 +60,28 @@ func (r *Replica) Snapshot() (*Snapshot, error) {
 // Next returns the next chunk, which has at most ChunkBytes and is valid until
 // the next call. After the last chunk it returns io.EOF.
 func (s *Snapshot) Next() ([]byte, error) {
+	return s.NextAdmitted(func(_, _ []byte) (bool, error) { return true, nil })
+}
+
+// NextAdmitted is Next for a caller that checks the records. It calls the function admit before it encodes a record, and
+// with a nil key before it encodes the end mark, without which no Install finishes. If admit returns false, the chunk is
+// empty, and the next call asks about the same record again. An error of admit ends the snapshot.
+func (s *Snapshot) NextAdmitted(admit func(key, value []byte) (bool, error)) ([]byte, error) {
 	s.stream.dropChunk()
-	if s.err == nil && len(s.stream.pending) < ChunkBytes && !s.ended {
-		s.err = s.fill()
+	if s.err == nil && len(s.stream.pending) < ChunkBytes && !s.isRead {
+		s.err = s.fill(admit)
 	}
-	if s.err != nil {
+	if s.err == nil && s.isRead && !s.ended {
+		if s.ended, s.err = admit(nil, nil); s.ended {
+			s.stream.end()
+		}
+	}
+	switch {
+	case s.err != nil:
 		return nil, fmt.Errorf("snapshot of group %d: %w", s.replica.id.Group, s.err)
-	}
-	if len(s.stream.pending) == 0 {
+	case len(s.stream.pending) < ChunkBytes && !s.ended:
+		return nil, nil
+	case len(s.stream.pending) == 0:
 		return nil, io.EOF
 	}
 	return s.stream.chunk(), nil
@@ -77,8 +92,8 @@ func (s *Snapshot) Next() ([]byte, error) {
 // add up to many times the size of a chunk.
 const iterChunks = 64
 
-// fill encodes records until a chunk is full.
-func (s *Snapshot) fill() error {
+// fill encodes records until a chunk is full, or a record is not admitted.
+func (s *Snapshot) fill(admit func(key, value []byte) (bool, error)) error {
 	if s.iter == nil {
 		iter, err := s.raw.newIter(s.resumeKey, s.replica.end)
 		if err != nil {
@@ -93,15 +108,15 @@ func (s *Snapshot) fill() error {
 		if err := s.iter.Error(); err != nil {
 			return err
 		}
-		s.stream.addRecord(s.iter.Key()[prefixBytes:], value)
-	}
-	if !s.valid {
-		if err := errors.Join(s.iter.Error(), s.closeIter()); err != nil {
+		key := s.iter.Key()[prefixBytes:]
+		if isAdmitted, err := admit(key, value); !isAdmitted || err != nil {
 			return err
 		}
-		s.ended = true
-		s.stream.end()
-		return nil
+		s.stream.addRecord(key, value)
+	}
+	if !s.valid {
+		s.isRead = true
+		return errors.Join(s.iter.Error(), s.closeIter())
 	}
 	s.chunks++
 	if s.chunks < s.chunksMax {

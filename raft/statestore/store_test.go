@@ -2,6 +2,7 @@ package statestore
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -370,6 +371,39 @@ func TestBadStreamsAreRefusedAndChangeNothing(t *testing.T) {
 		}
 		wantRefused("twice", append(bytes.Clone(validStream), validStream...))
 		wantContent(t, b, "mine=1")
+	})
+}
+
+func TestASnapshotEncodesOnlyWhatIsAdmitted(t *testing.T) {
+	onBothEngines(t, func(t *testing.T, s *Store) {
+		a, b := s.Replica(key(2, 1)), s.Replica(key(2, 2))
+		pairs := []string{"a=1", "b=" + strings.Repeat("x", ChunkBytes), "c=3"}
+		put(t, a, 5, pairs...)
+		snapshot, err := a.Snapshot()
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer closeTest(t, snapshot)
+		// Each record and the end are admitted at the third request.
+		asked := ""
+		admit := func(key, _ []byte) (bool, error) {
+			asked += cmp.Or(string(key), ".")
+			return len(asked)%3 == 0, nil
+		}
+		install := b.NewInstall(snapshot.Mark)
+		for chunk, err := snapshot.NextAdmitted(admit); err != io.EOF; chunk, err = snapshot.NextAdmitted(admit) {
+			if err := errors.Join(err, install.Add(chunk)); err != nil {
+				t.Fatal(err)
+			}
+			if install.stream.ended && !strings.HasSuffix(asked, "...") {
+				t.Fatalf("the stream has ended after the requests %q", asked)
+			}
+			snapshot.Idle()
+		}
+		if err := install.Finish(); err != nil || asked != "aaabbbccc..." {
+			t.Fatalf("got the error %v after the requests %q", err, asked)
+		}
+		wantContent(t, b, strings.Join(pairs, " "))
 	})
 }
 

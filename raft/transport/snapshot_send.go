@@ -32,7 +32,7 @@ type SnapshotHeader struct {
 	// Unconfirmed is true if the state may have records that were copied from another replica without being confirmed
 	// by a third one.
 	Unconfirmed bool
-	// Witnessed is true if the sender has found its whole state equal to that of another replica.
+	// Witnessed is true if the sender ends the stream only if another replica has the same records.
 	Witnessed bool
 }
 

@@ -64,8 +64,8 @@ func compareMutants() []*mutant {
 		},
 		{
 			name:    "repair-without-comparing-the-leader",
-			breaks:  "a leader compares its state before it repairs a follower",
-			changes: in("raft/multiraft/snapshots.go", "req.r.mayOverwrite(s.ctx, req)", "true, true"),
+			breaks:  "a witness confirms the snapshot that repairs a follower",
+			changes: in("raft/multiraft/witness.go", "!r.state.CanBeMarked()", "true"),
 			killers: append(by("./raft/multiraft", "TestAWrongLeaderDoesNotOverwriteAGoodRecord"), sim),
 		},
 		{
@@ -76,9 +76,57 @@ func compareMutants() []*mutant {
 		},
 		{
 			name:    "catch-up-without-comparing-the-leader",
-			breaks:  "a leader also compares its state before it sends a snapshot to a lagging follower",
-			changes: in("raft/multiraft/witness.go", "!r.state.CanBeMarked()", "!request.forRepair"),
+			breaks:  "a witness also confirms the snapshot for a lagging follower",
+			changes: in("raft/multiraft/witness.go", "!r.state.CanBeMarked()", "!req.forRepair"),
 			killers: by("./raft/multiraft", "TestAWrongLeaderSendsNoSnapshotToALaggingFollower"),
+		},
+		{
+			name:    "snapshot-ignores-its-digests",
+			breaks:  "a snapshot ends only if its records have the digests of its witnesses",
+			changes: in("raft/multiraft/internal/repair/witness.go", "c.sum.Digest() != t.Digest", "false"),
+			killers: by("./raft/multiraft", "TestAWrongReplicaIsRepairedAndNotCopied"),
+		},
+		{
+			name:    "snapshot-ends-without-its-witness",
+			breaks:  "the end mark of a snapshot needs the word of a witness too",
+			changes: in("raft/statestore/snapshot.go", "admit(nil, nil); s.ended", "true, nil; s.ended"),
+			killers: by("./raft/statestore", "TestASnapshotEncodesOnlyWhatIsAdmitted"),
+		},
+		{
+			name:    "snapshot-may-lack-its-last-records",
+			breaks:  "a snapshot does not end while its witness has further records",
+			changes: in("raft/multiraft/internal/repair/witness.go", "case isOpen, t.IsLast && key != nil:", "case t.IsLast && key != nil:"),
+			killers: by(repairRules, "TestAStreamEndsOnlyIfItsWitnessesAgree"),
+		},
+		{
+			name:    "confirmed-snapshot-has-gaps",
+			breaks:  "a snapshot is confirmed only if witnesses have read all of it",
+			changes: in("raft/multiraft/internal/repair/witness.go", "case s.mustConfirm:", "case false:"),
+			killers: by(repairRules, "TestAStreamEndsOnlyIfItsWitnessesAgree"),
+		},
+		{
+			name:    "marked-witness-confirms-snapshot",
+			breaks:  "a replica with an unconfirmed copy confirms no snapshot",
+			changes: in("raft/multiraft/internal/repair/witness.go", "piece.Unconfirmed && s.mustConfirm", "false"),
+			killers: by(repairRules, "TestLimitsOfRepairs"),
+		},
+		{
+			name:    "unconfirmed-snapshot-ignores-receiver",
+			breaks:  "all replicas are compared before an unconfirmed snapshot",
+			changes: in("raft/multiraft/internal/repair/snapshot.go", "if o.comparesAll {", "if true {"),
+			killers: by(repairRules, "TestLimitsOfRepairs"),
+		},
+		{
+			name:    "unconfirmed-snapshot-is-not-checked",
+			breaks:  "witnesses check an unconfirmed snapshot as far as they can",
+			changes: in("raft/multiraft/internal/repair/snapshot.go", "if o.lacksCheckpoint {", "if true {"),
+			killers: by("./raft/multiraft", "TestAnUnconfirmedSnapshotIsCheckedAsFarAsPossible"),
+		},
+		{
+			name:    "snapshot-waits-after-settled-dispute",
+			breaks:  "a snapshot follows at once when an operator has settled a dispute",
+			changes: in("raft/multiraft/compare.go", "c.Replicas[i].Finding == Equal {", "false {"),
+			killers: by("./raft/multiraft", "TestAnOperatorDecidesADispute"),
 		},
 		{
 			name:    "patch-confirmed-only-up-to-damage",
@@ -155,7 +203,7 @@ func compareMutants() []*mutant {
 		{
 			name:    "snapshot-does-not-wait-for-absent-witness",
 			breaks:  "a snapshot waits for an absent replica that could confirm it",
-			changes: in("raft/multiraft/internal/repair/snapshot.go", "!isUrgent && c.noteAbsentWitness()", "false"),
+			changes: in("raft/multiraft/internal/repair/snapshot.go", "o.waitsForAbsent(e.Since)", "false"),
 			killers: by(repairRules, "TestLimitsOfRepairs"),
 		},
 		{

@@ -16,7 +16,7 @@ const (
 	Wait
 	// CompareNext asks for another comparison.
 	CompareNext
-	// Copy means that the records may be copied, because a witness has confirmed them.
+	// Copy means that the records may be copied, because a witness confirms them.
 	Copy
 	// CopyUnconfirmed means that the records may be copied once the replica is marked as unconfirmed.
 	CopyUnconfirmed

@@ -17,7 +17,8 @@
 //
 //	compare.go      which replica is right, and what each one is told     Readings.Judge, Readings.Outcome
 //	crosscheck.go   whether a damaged replica agrees with a piece         CrossCheck.Step
-//	snapshot.go     whether a leader may send its state                   SnapshotChecks.Next, SnapshotCheck.Step
+//	snapshot.go     whether a leader may send its state                   Offers.Next
+//	witness.go      who reads for a snapshot, and whether it may end      WitnessScan.Step, StreamCheck.Admit
 //	patch.go        who supplies a piece, and whether it may be copied    PieceSearch.Step, PieceCheck.Step
 //	unconfirmed.go  what a copy without a witness may not do, how long    Confirmation.Extend
 //	schedule.go     when a replica tries a patch, or takes a snapshot     Schedule
@@ -31,7 +32,8 @@
 //
 // # What it refuses
 //
-//   - No record is copied while a replica that can be read contradicts it.
+//   - No record is copied while a replica that was asked contradicts it. Without a witness, all replicas are asked.
+//   - No snapshot counts as confirmed, unless a witness has read the very records that were sent, at their index.
 //   - No replica counts as wrong, unless a majority of the voters or an operator says so.
 //   - A copy and its source do not outvote a third replica, unless the copy was confirmed.
 //   - No range counts as lost while a replica that may have it is absent.

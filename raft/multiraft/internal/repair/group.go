@@ -6,13 +6,15 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Group is what a leader knows about the members of its group. Its methods tell whether the leader can compare its data with
-// another replica before it sends a snapshot, and whether a voter may be removed. A replica is Whole (undamaged), Unreadable
-// (damaged, but applying entries) or Halted (applying nothing).
+// Group is what a leader knows about the members of its group. Its methods tell which replicas can be the witnesses
+// that check a snapshot, and whether a voter may be removed. A replica is Whole (undamaged), Unreadable (damaged, but
+// applying entries) or Halted (applying nothing).
 type Group struct {
 	// Status is the status of the leader's core, and Damage is the leader's own damage.
 	Status raft.Status
 	Damage raft.Damage
+	// IsUnconfirmed is true if the leader is marked, because it has taken part in a copy without a witness.
+	IsUnconfirmed bool
 	// Alive has the members' nodes that are alive, including the leader's own.
 	Alive map[raft.NodeID]bool
 }
@@ -31,15 +33,30 @@ func (g Group) wantsSnapshot(id raft.ReplicaID) bool {
 	})
 }
 
-// hasWitness reports whether another replica may reach a checkpoint, the log entry at which replicas compare their data. A
-// voter counts even if its node is down.
-func (g Group) hasWitness() bool {
-	return slices.ContainsFunc(g.Status.Progress, func(p raft.ProgressStatus) bool {
-		canApply := p.State != raft.Snapshot && p.Damage != raft.Halted
-		isExpected := g.Status.Membership.IsVoter(p.Member.Replica) || g.Alive[p.Member.Node]
-		return canApply && isExpected && p.Member.Replica != g.Status.Replica
-	})
+// applying returns the other replicas that may reach a checkpoint, the log entry at which replicas compare their data, and
+// have at most the given damage. A voter counts even if its node is down. Voters come first.
+func (g Group) applying(damageMax raft.Damage) []raft.Member {
+	var voters, learners []raft.Member
+	for _, p := range g.Status.Progress {
+		switch {
+		case p.State == raft.Snapshot, p.Damage > damageMax, p.Member.Replica == g.Status.Replica:
+		case g.isVoter(p.Member):
+			voters = append(voters, p.Member)
+		case !g.isDown(p.Member):
+			learners = append(learners, p.Member)
+		}
+	}
+	return append(voters, learners...)
 }
+
+// witnesses returns those replicas of the method applying whose nodes are up.
+func (g Group) witnesses(damageMax raft.Damage) []raft.Member {
+	return slices.DeleteFunc(g.applying(damageMax), g.isDown)
+}
+
+func (g Group) isVoter(m raft.Member) bool { return g.Status.Membership.IsVoter(m.Replica) }
+
+func (g Group) isDown(m raft.Member) bool { return !g.Alive[m.Node] }
 
 // mayCommitWithout reports whether the group may be able to commit before the follower has its snapshot. It returns
 // false only if the follower is a voter that needs a snapshot, and the other voters are too few for a quorum.

@@ -33,9 +33,9 @@ func limits() map[string][]row {
 			{"a patch with a witness", patch(right, right, unreadable), "confirmed"},
 			{"a snapshot with a witness", snapshot(right, right, halted), "confirmed"},
 			{"a witness contradicts a patch", patch(wrong, right, unreadable), "refused"},
-			{"a witness contradicts a snapshot", snapshot(wrong, right, halted), "refused"},
+			{"a witness contradicts a snapshot", snapshot(wrong, right, halted), "refused after 500ms"},
 			{"the receiver contradicts a patch", patch(wrong, halted, right.partly()), "refused"},
-			{"the receiver contradicts a snapshot", snapshot(wrong, halted, right.partly()), "refused"},
+			{"the receiver contradicts a snapshot", snapshot(wrong, halted, right.partly()), "refused after 1s"},
 		},
 		"No second replica can read the records at that position": {
 			{"a patch whose witness has damage there", patch(right, unreadable, unreadable), "unconfirmed"},
@@ -55,14 +55,15 @@ func limits() map[string][]row {
 		"The replica that could confirm it has not responded for 30 seconds": {
 			{"a patch whose witness is down", patch(right, down, unreadable), "unconfirmed after 30s"},
 			{"a patch whose witness is slow", patch(right, lagging, unreadable), "unconfirmed after 30s"},
-			{"a snapshot whose witness is down", snapshot(right, down, halted), "unconfirmed after 31s"},
-			{"a snapshot whose witness is slow", snapshot(right, lagging, halted), "unconfirmed after 31s"},
+			{"a snapshot whose witness is down", snapshot(right, down, halted), "unconfirmed after 30s"},
+			// Each attempt waits scanPatience for the witness, the unconfirmed one too.
+			{"a snapshot whose witness is slow", snapshot(right, lagging, halted), "unconfirmed after 37.5s"},
 		},
 		"That replica does not respond, and waiting is dangerous": {
 			{"the majority needs the receiver", snapshot(right, down, behind), "unconfirmed"},
 			{"no checkpoint commits without the receiver", snapshot(lagging, lagging, behind), "unconfirmed"},
-			{"the receiver of a repair still acknowledges", snapshot(lagging, lagging, halted), "unconfirmed after 31s"},
-			{"the receiver is a learner", snapshot(lagging, lagging, behind.learner()), "unconfirmed after 31s"},
+			{"the receiver of a repair still acknowledges", snapshot(lagging, lagging, halted), "unconfirmed after 30s"},
+			{"the receiver is a learner", snapshot(lagging, lagging, behind.learner()), "unconfirmed after 30s"},
 			{"the sender is damaged too", patch(right.damaged(), down, unreadable), "unconfirmed"},
 		},
 		"If the sender has a wrong record with a right checksum": {

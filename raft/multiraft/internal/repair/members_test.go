@@ -98,7 +98,7 @@ func readingsOf(members ...member) (readings Readings) {
 
 // groupOf returns what the first member knows about the group.
 func groupOf(members ...member) Group {
-	g := Group{Status: raft.Status{Replica: 1, Term: 1}, Alive: make(map[raft.NodeID]bool)}
+	g := Group{Status: raft.Status{Replica: 1, Term: 1}, IsUnconfirmed: members[0].isMarked, Alive: make(map[raft.NodeID]bool)}
 	for i, m := range members {
 		p := raft.ProgressStatus{Member: memberAt(i), State: raft.Replicate, Match: 1}
 		switch {
@@ -168,7 +168,7 @@ func describe(action Action, now time.Time) string {
 		Copy: "confirmed", CopyUnconfirmed: "unconfirmed", CopyUnmarked: "unmarked",
 	}
 	if now.After(start) {
-		return fmt.Sprintf("%s after %v", names[action], now.Sub(start))
+		return fmt.Sprintf("%s after %v", names[action], now.Sub(start).Truncate(offerPause))
 	}
 	return names[action]
 }
@@ -178,25 +178,59 @@ const stepsMax = 1000
 
 // snapshot says what becomes of a snapshot from the first member to the last.
 func snapshot(members ...member) string {
-	var checks SnapshotChecks
-	last := len(members) - 1
-	follower := Follower{IsVoter: !members[last].isLearner, ForRepair: members[last].err != ErrBehindLog}
-	now := start
+	var offers Offers
+	receiver, now := memberAt(len(members)-1), start
 	for range stepsMax {
-		check, action := checks.Next(now, groupOf(members...), memberAt(last))
-		if action != CompareNext {
-			return describe(action, now)
+		offer, plan := offers.Next(now, groupOf(members...), receiver)
+		action := plan.Action
+		switch action {
+		case Refuse, Wait:
+		case CompareNext:
+			c := compare(members...)
+			for i, a := range c.Readings {
+				members[i].isMarked = members[i].isMarked && !c.Readings.Outcome(a, Equal, plan.Keys).Unanimous
+			}
+			action = offer.Compared(now, c)
+		default:
+			members[0].isMarked = members[0].isMarked || action == CopyUnconfirmed
+			err := send(&now, plan, members)
+			if err == nil {
+				return describe(action, now)
+			}
+			action = offer.Failed(now, err)
 		}
-		action = check.Step(now, follower, compare(members...))
-		checks.Put(memberAt(last).Replica, check)
 		switch action {
 		case Refuse:
 			return describe(action, now)
 		case Wait:
-			now = check.NextOffer()
+			now, _ = offers.NextAttempt(receiver.Replica)
 		}
 	}
 	return "undecided"
+}
+
+// send streams the state of the first member past the witnesses of a plan. Each state is one record, whose value is the
+// member's digest.
+func send(now *time.Time, plan Plan, members []member) error {
+	if len(plan.Witnesses) == 0 {
+		return nil
+	}
+	if err := members[0].err; err != nil {
+		return &NoWitnessError{Since: *now, CheckpointErr: err}
+	}
+	stateOf := func(m member) []Record { return []Record{{Key: key("k"), Value: fmt.Append(nil, m.digest)}} }
+	testimonies, err := scanAll(now, plan, func(witness int, _ []byte) (Piece, error) {
+		m := members[plan.Witnesses[witness].Replica-1]
+		piece := m.piece()
+		if m.status == PieceRead {
+			piece.Digest, piece.Bytes = sumOf(stateOf(m))
+		}
+		return piece, m.err
+	})
+	if err != nil {
+		return err
+	}
+	return admitAll(testimonies, stateOf(members[0]))
 }
 
 // patch says what becomes of a patch of the last member.

@@ -1,114 +1,51 @@
 package repair
 
 import (
+	"bytes"
 	"errors"
 	"maps"
 	"slices"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
 // If the leader had a wrong record with a valid checksum, a snapshot would copy it to a second replica, and the two would
-// outvote the third. So before it sends a snapshot, the leader compares its whole state with other replicas, which are
-// called witnesses. The comparison proceeds in steps of one key range each, at a log entry called a checkpoint. A range is
-// disputed if replicas differ and no majority agrees. If no witness confirms the state, the snapshot may still be sent, but
-// the replicas are then marked as unconfirmed: their agreement no longer counts as proof.
+// outvote the third. So other replicas, called witnesses, confirm a snapshot while it is sent; see witness.go. This file
+// decides what the leader does if that fails:
+//
+//   - If a witness has other records, the replicas are compared in that range, which finds the wrong one. The range is
+//     disputed if no majority agrees, and nothing is sent meanwhile.
+//   - If no witness can confirm the snapshot, the leader waits for a while. It then compares all keys at all replicas, and
+//     finally sends an unconfirmed copy: both replicas are marked, so that their agreement no longer counts as proof.
+//
+// A comparison can prevent a snapshot, but it never confirms one, because the state may go wrong afterwards. It is needed
+// because it hears the receiver too. A receiver that applies the log accepts no snapshot of an index that it has passed, so
+// it cannot be a witness.
 
 const (
-	// witnessTTL is how long a comparison stays valid after its last use. It is reused because a snapshot often takes
-	// several attempts.
-	witnessTTL = 5 * time.Minute
-	// witnessTTL is extended by witnessTTLFactor times the duration of the comparison. Otherwise the comparisons of
-	// large groups would expire while the groups wait for each other.
-	witnessTTLFactor = 10
-	// witnessTries is the number of failed attempts at a step after which the leader proceeds without confirmation.
+	// witnessTries is the number of attempts that may fail because of damaged witnesses. It also limits the transfers that
+	// may lose their witnesses on the way.
 	witnessTries = 3
-	// WitnessGrace is how long a step waits for slow replicas after a majority has agreed.
+	// absenceGapMax is how long after one absence of a witness another one counts as its continuation.
+	absenceGapMax = 5 * time.Minute
+	// WitnessGrace is how long a comparison waits for slow replicas after a majority has agreed.
 	WitnessGrace = 50 * time.Millisecond
 	// offerPause is the pause between two attempts to send a snapshot to a follower.
 	offerPause = 500 * time.Millisecond
-	// DisputePause is the pause before a disputed range is compared again.
+	// DisputePause is the pause before a disputed range is compared again, unless the dispute may have been settled.
 	DisputePause = 30 * time.Second
 )
 
-// SnapshotChecks has a check for each follower that waits for a snapshot. The zero value is empty.
-type SnapshotChecks struct {
-	byFollower map[raft.ReplicaID]SnapshotCheck
-}
-
-// Next decides what a leader does next before it sends a snapshot to a follower. It never returns Wait. After
-// CompareNext, the caller compares the replicas from the NextKey of the returned check, passes the result to its Step,
-// and hands the check back with Put.
-func (cs *SnapshotChecks) Next(now time.Time, group Group, follower raft.Member) (SnapshotCheck, Action) {
-	maps.DeleteFunc(cs.byFollower, func(id raft.ReplicaID, _ SnapshotCheck) bool { return !group.wantsSnapshot(id) })
-	if !group.wantsSnapshot(follower.Replica) {
-		return SnapshotCheck{}, Refuse
-	}
-	check := cs.Of(follower.Replica)
-	if check.term != group.Status.Term || now.Sub(check.lastUsed) > witnessTTL+witnessTTLFactor*check.took {
-		check = SnapshotCheck{term: group.Status.Term}
-	}
-	check.lastUsed = now
-	cs.Put(follower.Replica, check)
-	hasWitness := group.hasWitness()
-	switch {
-	case check.done && !check.unconfirmed:
-		return check, Copy
-	case check.done || !hasWitness || !group.mayCommitWithout(follower):
-		return check, unwitnessedCopy(hasWitness)
-	}
-	return check, CompareNext
-}
-
-// Of returns the check of a follower, or the zero value.
-func (cs *SnapshotChecks) Of(follower raft.ReplicaID) SnapshotCheck { return cs.byFollower[follower] }
-
-// Put stores the check of a follower.
-func (cs *SnapshotChecks) Put(follower raft.ReplicaID, check SnapshotCheck) {
-	if cs.byFollower == nil {
-		cs.byFollower = make(map[raft.ReplicaID]SnapshotCheck)
-	}
-	cs.byFollower[follower] = check
-}
-
-// Forget drops the check of a follower that has installed its snapshot.
-func (cs *SnapshotChecks) Forget(follower raft.ReplicaID) { delete(cs.byFollower, follower) }
-
-// IsLeaderUnfit reports whether a recent comparison has shown that the leader's state is unfit for a snapshot.
-func (cs *SnapshotChecks) IsLeaderUnfit(now time.Time) bool {
-	for _, check := range cs.byFollower {
-		if check.IsBlocked() && now.Sub(check.lastUsed) < DisputePause {
-			return true
-		}
-	}
-	return false
-}
-
-// SnapshotCheck tracks the comparison that precedes a snapshot for one follower.
-type SnapshotCheck struct {
-	term     raft.Term
-	lastUsed time.Time
-	// took is the total duration of the steps so far.
-	took time.Duration
-	// nextKey is where the comparison continues. It has no meaning once done is true.
-	nextKey []byte
-	done    bool
-	// leaderFinding is the finding about the leader in the last step.
-	leaderFinding Finding
-	// failures counts the consecutive attempts in which no witness could be read.
-	failures int
-	// waitingSince is when a witness was first absent.
-	waitingSince time.Time
-	// unconfirmed is true if a part of the state had no witness, or one that is marked as unconfirmed.
-	unconfirmed bool
-}
-
-// Follower describes the replica that waits for a snapshot.
-type Follower struct {
-	IsVoter bool
-	// ForRepair is true if the follower needs the snapshot only because it is damaged.
-	ForRepair bool
+// Plan is what a leader does next for a follower that waits for a snapshot.
+type Plan struct {
+	Action Action
+	// Keys is the range to compare, if the action is CompareNext.
+	Keys statestore.KeyRange
+	// Witnesses lists the replicas that check the snapshot while it is sent. They must confirm all of it if the action is
+	// Copy. Otherwise they check what they can. Without any, the snapshot needs no checkpoint.
+	Witnesses []raft.Member
 }
 
 // Comparison is the result of comparing the replicas in one range of keys.
@@ -116,106 +53,276 @@ type Comparison struct {
 	// Readings and Verdicts have an element for each member. They are empty if the comparison did not take place.
 	Readings Readings
 	Verdicts []Verdict
-	// Next is the key at which the next comparison should start, or nil if this one has reached the last key.
+	// Next is the key at which the next comparison should start, or nil if this one has reached the end of its range.
 	Next []byte
 	// Err says why no replica could be read.
 	Err error
 }
 
-// NextKey returns the key at which the comparison continues.
-func (c SnapshotCheck) NextKey() []byte { return c.nextKey }
-
-// IsBlocked reports whether the last step has shown that the leader's state is unfit for a snapshot.
-func (c SnapshotCheck) IsBlocked() bool {
-	return c.leaderFinding != Equal && c.leaderFinding != NotChecked
+// Offers has an offer for each follower that waits for a snapshot. The zero value is empty.
+type Offers struct {
+	byFollower map[raft.ReplicaID]*Offer
 }
 
-// NextOffer returns the earliest time for another snapshot to the follower.
-func (c SnapshotCheck) NextOffer() time.Time {
-	if c.leaderFinding == Disputed {
-		return c.lastUsed.Add(DisputePause)
+// Offer is what a leader has learned in its attempts to send a snapshot to one follower.
+type Offer struct {
+	follower raft.Member
+	// group is the group at the start of the latest step, and steppedAt is the time of that step.
+	group     Group
+	steppedAt time.Time
+
+	// toCompare is the range that must be compared before anything is sent, or nil.
+	toCompare *statestore.KeyRange
+	// comparesAll is true once toCompare has been set to all keys.
+	comparesAll bool
+	// objection is from the last comparison, if that has found the leader's state unfit for a snapshot.
+	objection *objection
+
+	// absentSince and absentAt are the beginning and the latest observation of a witness's absence.
+	absentSince, absentAt time.Time
+	// failures counts the attempts that have failed although no witness was absent. lostTransfers counts those that have
+	// lost their witnesses on the way, and mismatches those that a witness has contradicted.
+	failures, lostTransfers, mismatches int
+
+	// hasGivenUp is true if the snapshot is sent without confirmation, and hasMarked once the leader has been marked for it.
+	hasGivenUp, hasMarked bool
+	// lacksCheckpoint is true if the group could not commit a checkpoint for the unconfirmed snapshot.
+	lacksCheckpoint bool
+}
+
+// objection is a comparison in which the leader was outvoted, disputed or unreadable.
+type objection struct {
+	at         time.Time
+	keys       statestore.KeyRange
+	isDisputed bool
+	// witnessCount is the number of other replicas that were able to take part.
+	witnessCount int
+}
+
+// Next decides what a leader does next for a follower. After CompareNext, the caller passes the comparison to
+// Offer.Compared. If the witnesses stop a snapshot, it passes their error to Offer.Failed. The offer is nil after Refuse.
+func (all *Offers) Next(now time.Time, group Group, follower raft.Member) (*Offer, Plan) {
+	maps.DeleteFunc(all.byFollower, func(id raft.ReplicaID, o *Offer) bool {
+		// The mark is cleared when all voters were found equal, so there may be witnesses again.
+		isCleared := o.hasMarked && !group.IsUnconfirmed
+		return !group.wantsSnapshot(id) || o.group.Status.Term != group.Status.Term || isCleared
+	})
+	if !group.wantsSnapshot(follower.Replica) {
+		return nil, Plan{Action: Refuse}
 	}
-	return c.lastUsed.Add(offerPause)
+	o := all.byFollower[follower.Replica]
+	if o == nil {
+		if all.byFollower == nil {
+			all.byFollower = make(map[raft.ReplicaID]*Offer)
+		}
+		o = &Offer{follower: follower}
+		all.byFollower[follower.Replica] = o
+	}
+	o.group, o.steppedAt = group, now
+	return o, o.plan()
 }
 
-// Step takes the comparison of the range at NextKey. It returns CompareNext if SnapshotChecks.Next should be asked
-// again at once. After Wait or Refuse, the range has to be compared again at NextOffer.
-func (c *SnapshotCheck) Step(now time.Time, follower Follower, comparison Comparison) Action {
-	action := c.advance(follower, comparison)
-	c.took += now.Sub(c.lastUsed)
-	c.lastUsed = now
-	return action
+// NextAttempt returns the earliest time for another attempt, and whether the leader's state was found unfit for it.
+func (all *Offers) NextAttempt(follower raft.ReplicaID) (notBefore time.Time, isBlocked bool) {
+	if o := all.byFollower[follower]; o != nil {
+		return o.steppedAt.Add(offerPause), o.objection != nil
+	}
+	return time.Time{}, false
 }
 
-// advance moves on to the next range if a witness has confirmed this one. Otherwise it waits for an absent witness, and
-// then retries a few times. After that it skips a range in which a witness is damaged, or ends the whole comparison.
-func (c *SnapshotCheck) advance(follower Follower, comparison Comparison) Action {
-	e := comparison.evidence()
-	c.leaderFinding = e.leaderFinding
-	c.unconfirmed = c.unconfirmed || e.mayBeCopied
-	// The snapshot is urgent if the group may be unable to commit a checkpoint until this follower has it.
-	isUrgent := !follower.ForRepair && errors.Is(comparison.Err, ErrLags) && follower.IsVoter
-	switch {
-	case c.IsBlocked():
-		return Refuse
-	case e.isConfirmed:
-		c.failures = 0
-	case e.witnessAbsent && !isUrgent && c.noteAbsentWitness():
-		return Wait
-	case c.failures < witnessTries-1 && !isUrgent:
-		c.failures++
-		return Wait
-	case e.metDamage:
-		c.unconfirmed = true
-	default:
-		c.giveUp()
+// Forget drops the offer to a follower that has installed its snapshot.
+func (all *Offers) Forget(follower raft.ReplicaID) { delete(all.byFollower, follower) }
+
+// IsLeaderUnfit reports whether a recent comparison has shown that the leader's state is unfit for a snapshot.
+func (all *Offers) IsLeaderUnfit(now time.Time) bool {
+	for _, o := range all.byFollower {
+		if o.objection != nil && now.Sub(o.objection.at) < DisputePause {
+			return true
+		}
+	}
+	return false
+}
+
+// LeaderWasRight records that some other comparison has found the leader's records right in a range. That ends the pause
+// of a dispute there.
+func (all *Offers) LeaderWasRight(keys statestore.KeyRange) {
+	startsBeforeEnd := func(a, b statestore.KeyRange) bool { return b.Hi == nil || bytes.Compare(a.Lo, b.Hi) < 0 }
+	for _, o := range all.byFollower {
+		if o.objection != nil && startsBeforeEnd(keys, o.objection.keys) && startsBeforeEnd(o.objection.keys, keys) {
+			o.objection = nil
+		}
+	}
+}
+
+func (o *Offer) plan() Plan {
+	g := o.group
+	if o.awaitsSettlement() {
+		return Plan{Action: Wait}
+	}
+	applying := g.applying(raft.Unreadable)
+	if len(applying) == 0 || !g.mayCommitWithout(o.follower) {
+		return Plan{Action: unwitnessedCopy(len(applying) > 0)}
+	}
+	if g.Damage != raft.Whole && !o.comparesAll {
+		// A transfer would fail at the damage again and again, whereas a comparison continues from there.
+		o.compareAll()
+	}
+	if o.toCompare == nil && !o.hasGivenUp {
+		witnesses := o.witnesses(raft.Whole)
+		if len(witnesses) > 0 && !g.IsUnconfirmed && o.lostTransfers < witnessTries {
+			return Plan{Action: Copy, Witnesses: witnesses}
+		}
+		lack := NoWitnessError{Since: o.steppedAt, IsAbsent: slices.ContainsFunc(applying, g.isDown), IsMarked: g.IsUnconfirmed}
+		if o.lacksWitness(&lack) == Wait {
+			return Plan{Action: Wait}
+		}
+	}
+	if o.toCompare != nil {
+		return Plan{Action: CompareNext, Keys: *o.toCompare}
+	}
+	o.hasMarked = true
+	if o.lacksCheckpoint {
+		return Plan{Action: CopyUnconfirmed}
+	}
+	return Plan{Action: CopyUnconfirmed, Witnesses: o.witnesses(raft.Unreadable)}
+}
+
+// awaitsSettlement reports whether a dispute is recent, and no further replica has come that could break the tie.
+func (o *Offer) awaitsSettlement() bool {
+	x := o.objection
+	return x != nil && x.isDisputed && o.steppedAt.Sub(x.at) < DisputePause && len(o.group.witnesses(raft.Unreadable)) <= x.witnessCount
+}
+
+// witnesses returns the replicas that can check the snapshot, and have at most the given damage. Another one begins after
+// each mismatch, because a wrong witness keeps answering if it cannot be marked.
+func (o *Offer) witnesses(damageMax raft.Damage) []raft.Member {
+	witnesses := slices.DeleteFunc(o.group.witnesses(damageMax), func(m raft.Member) bool { return m == o.follower })
+	first := o.mismatches % max(1, len(witnesses))
+	return slices.Concat(witnesses[first:], witnesses[:first])
+}
+
+func (o *Offer) compareAll() {
+	o.toCompare = new(statestore.KeyRange)
+	o.comparesAll = true
+}
+
+// Failed takes the *MismatchError or *NoWitnessError that has stopped a snapshot. It returns CompareNext if Offers.Next
+// should be asked again at once, and otherwise Wait.
+func (o *Offer) Failed(now time.Time, err error) Action {
+	o.steppedAt = now
+	if e, ok := errors.AsType[*NoWitnessError](err); ok {
+		return o.lacksWitness(e)
+	}
+	if e, ok := errors.AsType[*MismatchError](err); ok {
+		o.toCompare = &e.Keys
+		o.mismatches++
+		o.absentSince = time.Time{}
+	}
+	return Wait
+}
+
+// lacksWitness waits for a witness as long as that may help. It then turns to the comparison of all keys, and gives up if
+// there is no witness after that either.
+func (o *Offer) lacksWitness(e *NoWitnessError) Action {
+	if e.HasRead {
+		o.lostTransfers++
+		o.absentSince = time.Time{}
+	}
+	if e.CheckpointErr != nil && (o.hasGivenUp || o.isUrgent(e.CheckpointErr)) {
+		o.hasGivenUp, o.lacksCheckpoint = true, true
 		return CompareNext
 	}
-	c.nextKey = comparison.Next
-	c.done = comparison.Next == nil
+	// Only voters are waited for.
+	isOtherVoter := func(m raft.Member) bool { return m != o.follower && o.group.isVoter(m) }
+	switch {
+	case e.IsMarked:
+		// Only a comparison clears the mark.
+	case e.CheckpointErr != nil, e.IsAbsent && slices.ContainsFunc(o.group.applying(raft.Unreadable), isOtherVoter):
+		if o.waitsForAbsent(e.Since) {
+			return Wait
+		}
+	default:
+		// A damaged replica usually repairs itself within a moment.
+		if o.failures++; o.failures < witnessTries {
+			return Wait
+		}
+	}
+	if o.comparesAll {
+		o.hasGivenUp = true
+	} else {
+		o.compareAll()
+	}
 	return CompareNext
 }
 
-// noteAbsentWitness records that a witness is absent. It returns true as long as the leader should wait for the
-// witness, which is until WitnessTimeout has passed.
-func (c *SnapshotCheck) noteAbsentWitness() bool {
-	if c.waitingSince.IsZero() {
-		c.waitingSince = c.lastUsed
-	}
-	return c.lastUsed.Sub(c.waitingSince) < WitnessTimeout
+// isUrgent reports whether a checkpoint has failed, and the group may be unable to commit one until the follower has its
+// snapshot.
+func (o *Offer) isUrgent(err error) bool {
+	return errors.Is(err, ErrLags) && NeedsSnapshot(o.group.Status, o.follower) && o.group.isVoter(o.follower)
 }
 
-// giveUp ends the comparison without confirmation. If no other replica can be read, the leader's state is the best
-// available.
-func (c *SnapshotCheck) giveUp() {
-	c.done = true
-	c.unconfirmed = true
+// waitsForAbsent records that a replica has not answered since the given time. It returns true until WitnessTimeout has
+// passed.
+func (o *Offer) waitsForAbsent(since time.Time) bool {
+	if o.absentSince.IsZero() || since.Sub(o.absentAt) > absenceGapMax {
+		o.absentSince = since
+	}
+	o.absentAt = o.steppedAt
+	return o.steppedAt.Sub(o.absentSince) < WitnessTimeout
+}
+
+// Compared takes the comparison that a plan has asked for. It returns CompareNext if Offers.Next should be asked again at
+// once. Otherwise the attempt ends.
+func (o *Offer) Compared(now time.Time, c Comparison) Action {
+	o.steppedAt = now
+	o.objection = nil
+	e := c.evidence(o.follower)
+	switch {
+	case e.leaderFinding != Equal && e.leaderFinding != NotChecked:
+		o.objection = &objection{
+			at: now, keys: UpTo(*o.toCompare, c.Next), isDisputed: e.leaderFinding == Disputed,
+			witnessCount: len(o.group.witnesses(raft.Unreadable)),
+		}
+		o.absentSince = time.Time{}
+		return Refuse
+	case o.isUrgent(c.Err):
+		o.toCompare = nil
+		o.hasGivenUp, o.lacksCheckpoint = true, true
+	case e.missesVoice && o.waitsForAbsent(now):
+		return Wait
+	case !e.isCompared:
+		// If no other replica can be read, the leader's state is the best available.
+		o.toCompare = nil
+		o.hasGivenUp = o.comparesAll
+	case IsStrictlyInside(c.Next, *o.toCompare):
+		o.toCompare.Lo = c.Next
+	default:
+		o.toCompare = nil
+	}
+	return CompareNext
 }
 
 // evidence is what one comparison says about the leader's records.
 type evidence struct {
 	leaderFinding Finding
-	// isConfirmed is true if another replica has the same records.
-	isConfirmed bool
-	// mayBeCopied is true if one of the replicas with these records is marked as unconfirmed, and not all voters have them.
-	mayBeCopied bool
-	// metDamage is true if the leader could read the range, and another replica met damage in it.
-	metDamage bool
-	// witnessAbsent is true if a voter has not answered, but may answer later.
-	witnessAbsent bool
+	// isCompared is true if the leader has read the range, and another replica at least a part of it.
+	isCompared bool
+	// missesVoice is true if a replica that may answer later is worth waiting for. That is the receiver, whose records are
+	// about to be overwritten, or any voter if nobody has agreed with the leader.
+	missesVoice bool
 }
 
-func (c Comparison) evidence() (e evidence) {
-	readings := c.Readings
-	e.witnessAbsent = c.Err != nil || slices.ContainsFunc(readings, func(a *Reading) bool { return a.IsVoter && a.isAbsent() })
-	i := readings.Local()
+func (c Comparison) evidence(receiver raft.Member) evidence {
+	i := c.Readings.Local()
 	if i < 0 {
-		return e
+		return evidence{missesVoice: true}
 	}
-	local := readings[i]
-	e.leaderFinding = c.Verdicts[i].Finding
-	e.isConfirmed = slices.ContainsFunc(readings, func(a *Reading) bool { return a != local && a.equals(local) })
-	e.mayBeCopied = local.mayBeCopied(readings) && !local.isUnanimous(readings)
-	e.metDamage = local.IsComplete() && slices.ContainsFunc(c.Verdicts, func(v Verdict) bool { return v.Finding == Unreadable })
-	return e
+	local := c.Readings[i]
+	hasAgreement := slices.ContainsFunc(c.Readings, func(a *Reading) bool { return a != local && a.equals(local) })
+	isMissed := func(a *Reading) bool { return a.isAbsent() && (a.Member == receiver || (a.IsVoter && !hasAgreement)) }
+	return evidence{
+		leaderFinding: c.Verdicts[i].Finding,
+		isCompared:    local.IsComplete() && slices.ContainsFunc(c.Readings, func(a *Reading) bool { return a != local && a.Err == nil }),
+		missesVoice:   c.Err != nil || slices.ContainsFunc(c.Readings, isMissed),
+	}
 }

@@ -13,78 +13,88 @@ func TestSnapshots(t *testing.T) {
 	checkRows(t, []row{
 		{"to a lagging follower", snapshot(right, right, behind), "confirmed"},
 		{"to a follower that no longer needs it", snapshot(right, right, right), "refused"},
-		{"from an outvoted leader", snapshot(wrong, right, right, right, behind), "refused"},
+		{"from an outvoted leader", snapshot(wrong, right, right, right, behind), "refused after 500ms"},
 		{"from a leader that cannot read its state", snapshot(unreadable, right, halted), "refused"},
-		{"the receiver is a witness too", snapshot(right, down, right.damaged()), "confirmed"},
+		{"from a leader whose damage is gone", snapshot(right.damaged(), right, behind), "confirmed"},
+		{"past a wrong witness that cannot be marked", snapshot(right, wrong, right, behind.learner()), "confirmed after 500ms"},
+		{"past a slow witness", snapshot(right, pending, right, behind.learner()), "confirmed"},
+		{"past a marked witness", snapshot(right, right.marked(), right, behind.learner()), "confirmed"},
+		{"the receiver is no witness", snapshot(right, down, right.damaged()), "unconfirmed after 30s"},
+		{"but it is heard", snapshot(wrong, down, right.damaged()), "refused after 30s"},
 		{"a learner is a witness", snapshot(right, right.learner(), halted), "confirmed"},
 		{"unless its node is down", snapshot(right, down.learner(), halted), "unmarked"},
-		{"a slow learner is not waited for", snapshot(right, lagging.learner(), halted), "unconfirmed after 1s"},
+		{"a slow learner gets only a few tries", snapshot(right, lagging.learner(), halted), "unconfirmed after 21s"},
 		{"from the only replica", snapshot(right, behind.learner()), "unmarked"},
 	})
 }
 
-// stepOnce compares one range for the last member, at whose end the key next follows.
-func stepOnce(checks *SnapshotChecks, now time.Time, took time.Duration, next string, members ...member) SnapshotCheck {
-	follower := memberAt(len(members) - 1)
-	check, _ := checks.Next(now, groupOf(members...), follower)
-	comparison := compare(members...)
-	comparison.Next = key(next)
-	check.Step(now.Add(took), Follower{IsVoter: true, ForRepair: true}, comparison)
-	checks.Put(follower.Replica, check)
-	return check
+// offerTo is an offer to the last of some members.
+type offerTo struct {
+	Offers
+	offer *Offer
 }
 
-func TestAComparisonIsResumedWhileItIsValid(t *testing.T) {
-	resumesAt := func(after time.Duration, change func(*SnapshotChecks, *Group)) string {
-		var checks SnapshotChecks
-		stepOnce(&checks, start, time.Minute, "m", right, right, halted)
-		group := groupOf(right, right, halted)
-		change(&checks, &group)
-		check, _ := checks.Next(start.Add(time.Minute+after), group, memberAt(2))
-		return string(check.NextKey())
+// next describes the plan at some time after the start.
+func (o *offerTo) next(after time.Duration, group Group) string {
+	var plan Plan
+	o.offer, plan = o.Next(start.Add(after), group, group.Status.Progress[len(group.Status.Progress)-1].Member)
+	if plan.Action == CompareNext {
+		return fmt.Sprintf("comparing %s-%s", plan.Keys.Lo, plan.Keys.Hi)
 	}
-	nothing := func(*SnapshotChecks, *Group) {}
-	newTerm := func(_ *SnapshotChecks, g *Group) { g.Status.Term++ }
-	installed := func(cs *SnapshotChecks, _ *Group) { cs.Forget(3) }
-	recovers := func(cs *SnapshotChecks, _ *Group) { cs.Next(start, groupOf(right, halted, right), memberAt(1)) }
+	return describe(plan.Action, start)
+}
+
+// compared reports a comparison that has ended before the key next.
+func (o *offerTo) compared(next string, members ...member) *offerTo {
+	c := compare(members...)
+	c.Next = key(next)
+	o.offer.Compared(o.offer.steppedAt, c)
+	return o
+}
+
+// afterMismatch returns an offer whose witness has differed between c and m.
+func afterMismatch(members ...member) *offerTo {
+	o := new(offerTo)
+	o.next(0, groupOf(members...))
+	o.offer.Failed(start, &MismatchError{Keys: span("c", "m")})
+	return o
+}
+
+func TestOnlyTheRangeOfAMismatchIsCompared(t *testing.T) {
+	members := []member{right, right, halted}
+	o, group := afterMismatch(members...), groupOf(members...)
 	checkRows(t, []row{
-		{"a long comparison stays valid for longer", resumesAt(15*time.Minute, nothing), "m"},
-		{"but it expires", resumesAt(15*time.Minute+1, nothing), ""},
-		{"in another term", resumesAt(0, newTerm), ""},
-		{"after a snapshot", resumesAt(0, installed), ""},
-		{"after the follower was whole", resumesAt(0, recovers), ""},
+		{"first", o.next(0, group), "comparing c-m"},
+		{"after a part", o.compared("f", members...).next(0, group), "comparing f-m"},
+		{"after the rest", o.compared("", members...).next(0, group), "confirmed"},
 	})
 }
 
-func TestDamageAtAWitnessDoesNotEndTheComparison(t *testing.T) {
-	var checks SnapshotChecks
-	for range witnessTries {
-		stepOnce(&checks, start, 0, "m", right, unreadable, halted)
+func TestADisputeIsComparedRarelyUnlessItMayBeSettled(t *testing.T) {
+	members := []member{wrong, right, down, halted.learner()}
+	plan := func(after time.Duration, change func(*offerTo, *Group)) string {
+		o, group := afterMismatch(members...).compared("f", members...), groupOf(members...)
+		change(o, &group)
+		return o.next(after, group)
 	}
-	if check, action := checks.Next(start, groupOf(right, right, halted), memberAt(2)); action != CompareNext || string(check.NextKey()) != "m" {
-		t.Fatalf("the snapshot is %s at the key %q, want a comparison from m", describe(action, start), check.NextKey())
-	}
-	stepOnce(&checks, start, 0, "", right, right, halted)
-	if _, action := checks.Next(start, groupOf(right, right, halted), memberAt(2)); action != CopyUnconfirmed {
-		t.Errorf("the snapshot is %s, although a part had no witness", describe(action, start))
-	}
-}
-
-func TestADisputeIsComparedRarely(t *testing.T) {
-	pause := func(members ...member) string {
-		return stepOnce(new(SnapshotChecks), start, 0, "", members...).NextOffer().Sub(start).String()
+	rightIn := func(lo, hi string) func(*offerTo, *Group) {
+		return func(o *offerTo, _ *Group) { o.LeaderWasRight(span(lo, hi)) }
 	}
 	checkRows(t, []row{
-		{"a dispute", pause(wrong, right, halted), "30s"},
-		{"an absent witness", pause(right, down, halted), "500ms"},
+		{"in the pause", plan(DisputePause-1, func(*offerTo, *Group) {}), "waiting"},
+		{"after the pause", plan(DisputePause, func(*offerTo, *Group) {}), "comparing c-m"},
+		{"a third voter is back", plan(0, func(_ *offerTo, g *Group) { g.Alive[3] = true }), "comparing c-m"},
+		{"the opponent is down", plan(0, func(_ *offerTo, g *Group) { g.Alive[2] = false }), "waiting"},
+		{"in another term", plan(0, func(_ *offerTo, g *Group) { g.Status.Term++ }), "confirmed"},
+		{"the leader was right there", plan(0, rightIn("d", "")), "comparing c-m"},
+		{"it was right before that range", plan(0, rightIn("", "c")), "waiting"},
+		{"it was right after that range", plan(0, rightIn("f", "")), "waiting"},
 	})
 }
 
 func TestALeaderIsUnfitUntilTheNextComparisonIsDue(t *testing.T) {
 	isUnfit := func(after time.Duration, members ...member) string {
-		var checks SnapshotChecks
-		stepOnce(&checks, start, 0, "", members...)
-		return fmt.Sprint(checks.IsLeaderUnfit(start.Add(after)))
+		return fmt.Sprint(afterMismatch(members...).compared("", members...).IsLeaderUnfit(start.Add(after)))
 	}
 	checkRows(t, []row{
 		{"in a dispute", isUnfit(DisputePause-1, wrong, right, halted), "true"},
@@ -93,11 +103,68 @@ func TestALeaderIsUnfitUntilTheNextComparisonIsDue(t *testing.T) {
 	})
 }
 
+func TestDamageAtAWitnessDoesNotEndTheComparison(t *testing.T) {
+	members := []member{right, unreadable, halted}
+	o, group := new(offerTo), groupOf(members...)
+	checkRows(t, []row{
+		{"the first try", o.next(0, group), "waiting"},
+		{"the second", o.next(0, group), "waiting"},
+		{"the third", o.next(0, group), "comparing -"},
+		{"after the damaged range", o.compared("m", members...).next(0, group), "comparing m-"},
+		{"a comparison confirms nothing", o.compared("", right, right, halted).next(0, group), "unconfirmed"},
+	})
+}
+
+func TestASlowReceiverIsHeardBeforeItIsOverwritten(t *testing.T) {
+	o, group := new(offerTo), groupOf(wrong.marked(), wrong.marked(), right.damaged())
+	o.next(0, group)
+	checkRows(t, []row{
+		{"it lags", o.compared("", wrong.marked(), wrong.marked(), lagging).next(WitnessTimeout, group), "comparing -"},
+		{"it still lags", o.compared("", wrong.marked(), wrong.marked(), lagging).next(WitnessTimeout, group), "unconfirmed"},
+	})
+}
+
+func TestEachAbsenceOfAWitnessIsWaitedFor(t *testing.T) {
+	o, group := new(offerTo), groupOf(right, down, halted)
+	checkRows(t, []row{
+		{"the first absence", o.next(0, group), "waiting"},
+		{"one much later", o.next(time.Hour, group), "waiting"},
+		{"its end", o.next(time.Hour+WitnessTimeout, group), "comparing -"},
+	})
+}
+
+func TestTransfersDoNotLoseTheirWitnessesForEver(t *testing.T) {
+	o, group := new(offerTo), groupOf(right, right, halted)
+	for i := range witnessTries {
+		now := time.Duration(i) * time.Minute
+		if plan := o.next(now, group); plan != "confirmed" {
+			t.Fatalf("attempt %d is %s", i, plan)
+		}
+		if o.offer.Failed(start.Add(now), &NoWitnessError{Since: start.Add(now), IsAbsent: true, HasRead: true}) != Wait {
+			t.Fatalf("attempt %d does not wait for its witness", i)
+		}
+	}
+	for range witnessTries {
+		o.next(time.Hour, group)
+	}
+	checkRows(t, []row{{"the last attempt", o.compared("", right, right, halted).next(time.Hour, group), "unconfirmed"}})
+}
+
+func TestWitnessesAreAskedAgainOnceTheLeadersMarkIsCleared(t *testing.T) {
+	members := []member{right.marked(), right, halted}
+	o := new(offerTo)
+	o.next(0, groupOf(members...))
+	checkRows(t, []row{
+		{"with the mark", o.compared("", members...).next(0, groupOf(members...)), "unconfirmed"},
+		{"without it", o.next(0, groupOf(right, right, halted)), "confirmed"},
+	})
+}
+
 func TestBothMajoritiesOfAJointMembershipCount(t *testing.T) {
 	group := groupOf(right, right, right, down, behind)
 	group.Status.Membership.Outgoing = []raft.Member{memberAt(0), memberAt(3), memberAt(4)}
-	if _, action := new(SnapshotChecks).Next(start, group, memberAt(4)); action != CopyUnconfirmed {
-		t.Errorf("the snapshot is %s, although the outgoing voters need its receiver", describe(action, start))
+	if plan := new(offerTo).next(0, group); plan != "unconfirmed" {
+		t.Errorf("the snapshot is %s, although the outgoing voters need its receiver", plan)
 	}
 }
 
