@@ -75,7 +75,10 @@ func (p peerCheckpoints) ReadCheckpoint(
 	err = p.call(ctx, func(host transport.Checkpoints) (err error) {
 		piece, err = host.ReadCheckpoint(ctx, c, req)
 		if w := p.n.w; slices.ContainsFunc(piece.Records, func(r transport.Record) bool { return w.wrong.isKey(c.Replica.Group, r.Key) }) {
-			w.wrong.onCopyOffered(w.find(p.to), c.Replica, p.n, true /* isPatch */)
+			w.wrong.onCopyOffered(offeredCopy{sender: w.find(p.to), receiver: p.n, from: c, isPatch: true})
+		}
+		if piece.Status == transport.PieceHalted {
+			p.n.w.wrong.onHalted(c)
 		}
 		return err
 	})

@@ -192,16 +192,21 @@ func (g stuckGroup) isDisputed() bool {
 	if record == nil {
 		return false
 	}
-	// Both maps are keyed by side: true for the voters that have the wrong record, false for the others.
-	votes, unconfirmed := make(map[bool]int), make(map[bool]bool)
+	// The maps are keyed by side: true for the voters that have the wrong record, false for the others.
+	isHeard, votes, unconfirmed := make(map[bool]bool), make(map[bool]int), make(map[bool]bool)
 	for _, r := range g.voters {
-		// A voter without the record votes even if that range is damaged, because the model of the state store can
-		// still tell that the key does not exist.
-		if hasRecord := record.isStoredAt(r.n, r.Key); g.blockedAt(r) == 0 && (!hasRecord || r.canRead(string(record.key))) {
+		switch hasRecord := record.isStoredAt(r.n, r.Key); {
+		case g.blockedAt(r) != 0:
+		case r.canRead(string(record.key)):
+			isHeard[hasRecord] = true
 			votes[hasRecord]++
 			unconfirmed[hasRecord] = unconfirmed[hasRecord] || r.state().Unconfirmed()
+		case !hasRecord:
+			// The model of the state store can tell that the key does not exist, although its range is damaged. That
+			// contradicts the record, but only a replica that reads the whole range counts toward a majority.
+			isHeard[false] = true
 		}
 	}
 	wins := func(hasRecord bool) bool { return votes[hasRecord] > len(g.voters)/2 && !unconfirmed[hasRecord] }
-	return len(votes) == 2 && !wins(true) && !wins(false)
+	return len(isHeard) == 2 && !wins(true) && !wins(false)
 }

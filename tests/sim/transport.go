@@ -160,7 +160,8 @@ func (n *node) SendSnapshot(ctx context.Context, to raft.NodeID, h transport.Sna
 	}
 	receiver := peer.process
 	w.note("snapshot", n.num, uint64(h.Group), uint64(h.Mark.Index), func() string { return fmt.Sprintf("to n%d", peer.num) })
-	w.wrong.onCopyOffered(n, raft.ReplicaKey{Group: h.Group, Replica: h.From}, peer, false /* isPatch */)
+	from := transport.Checkpoint{Replica: raft.ReplicaKey{Group: h.Group, Replica: h.From}, Index: h.Mark.Index}
+	w.wrong.onCopyOffered(offeredCopy{sender: n, receiver: peer, from: from})
 	nextChunkArrives := func() bool {
 		if !w.wait(w.upTo(2 * w.profile.delay)) {
 			return false

@@ -8,6 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
 // wrongRecord is a record with a valid checksum that only one replica has. No state machine reads it, so all other
@@ -25,6 +26,18 @@ type wrongRecord struct {
 	// wasCopied is true if the record was copied while no voter could be a witness, or by a copy that could not wait
 	// for one. Even then the replicas that have it must not outvote a correct replica.
 	wasCopied bool
+	// offers has the latest copy with the record at each index, and halted has the checkpoints at which a replica has
+	// answered that it has halted. The replica may be repaired before the copy ends, but is not asked again.
+	offers map[raft.Index]offeredCopy
+	halted map[transport.Checkpoint]bool
+}
+
+// offeredCopy is a snapshot or a piece of a patch.
+type offeredCopy struct {
+	sender, receiver *node
+	// from is the sender's replica, and the index of the records.
+	from    transport.Checkpoint
+	isPatch bool
 }
 
 // plantWrongRecord gives a wrong record to a replica of a data group, often to its leader.
@@ -51,6 +64,7 @@ func (w *world) plantWrongRecord() {
 	r.n.states.Flush()
 	w.note("wrong", r.n.num, uint64(r.Key.Group), uint64(key[0]), nil)
 	w.wrong = &wrongRecord{w: w, replica: r.Key, key: key, plantedAt: w.now, unconfirmedBefore: w.unconfirmedCopies()}
+	w.wrong.offers, w.wrong.halted = make(map[raft.Index]offeredCopy), make(map[transport.Checkpoint]bool)
 	w.counts.Wrong++
 	if w.chance(50) {
 		// Delay comparisons, so that snapshots and patches have time to encounter the record.
@@ -89,10 +103,12 @@ const witnessPatience = 30 * time.Second
 
 // onCopyOffered is called when a replica offers a snapshot or a piece of a patch to a node. It notes whether the copy
 // may be made without a witness.
-func (x *wrongRecord) onCopyOffered(sender *node, key raft.ReplicaKey, receiver *node, isPatch bool) {
+func (x *wrongRecord) onCopyOffered(offer offeredCopy) {
+	sender, receiver, key, isPatch := offer.sender, offer.receiver, offer.from.Replica, offer.isPatch
 	if !x.isStoredAt(sender, key) || !sender.up() || sender.host == nil {
 		return
 	}
+	x.offers[offer.from.Index] = offer
 	status, _ := sender.host.Status(key.Group)
 	g := stuckGroup{leader: replica{sender, status}}
 	witnesses := len(status.Membership.Voters)
@@ -101,7 +117,11 @@ func (x *wrongRecord) onCopyOffered(sender *node, key raft.ReplicaKey, receiver 
 		if r.Key.Group != key.Group || !status.Membership.IsVoter(r.Key.Replica) {
 			continue
 		}
-		if r.n == sender || r.n == receiver || g.blockedAt(r) != 0 || !r.canRead(string(x.key)) {
+		// A leader does not ask a replica whose last report was that it has halted.
+		isReportedHalted := func(m multiraft.MemberStatus) bool { return m.Replica == r.Key.Replica && m.Damage == raft.Halted }
+		hadHalted := x.halted[transport.Checkpoint{Replica: r.Key, Index: offer.from.Index}] ||
+			(!isPatch && slices.ContainsFunc(status.Members, isReportedHalted))
+		if r.n == sender || r.n == receiver || hadHalted || g.blockedAt(r) != 0 || !r.canRead(string(x.key)) {
 			witnesses--
 		}
 		// The witnesses may be down, so the group may need the receiver for a quorum.
@@ -111,6 +131,17 @@ func (x *wrongRecord) onCopyOffered(sender *node, key raft.ReplicaKey, receiver 
 	}
 	urgent := receiverNeeded || (isPatch && sender.isMarkedDamaged(key.Group))
 	x.mayBeCopied = x.mayBeCopied || witnesses == 0 || urgent || x.w.now-x.plantedAt >= witnessPatience
+}
+
+// onHalted is called when a replica answers the read of a checkpoint with transport.PieceHalted.
+func (x *wrongRecord) onHalted(c transport.Checkpoint) {
+	if x == nil || c.Replica.Group != x.replica.Group {
+		return
+	}
+	x.halted[c] = true
+	if offer, ok := x.offers[c.Index]; ok {
+		x.onCopyOffered(offer)
+	}
 }
 
 // check checks the property Good Copies.
