@@ -53,6 +53,10 @@ func (s *snapshotSender) offer(req *sendRequest) (raft.Index, error) {
 		}
 		h.log.Info("snapshot stopped", "group", r.key.Group, "to", req.to.Replica, "peer", req.to.Node, "err", err)
 		s.keepLogAfter(req, 0)
+		if e, ok := errors.AsType[*repair.NoWitnessError](err); ok {
+			// Nobody has waited for a witness while the transfer was held.
+			e.Since = e.Since.Add(req.parkedFor)
+		}
 		action = repair.Wait
 		r.worker.run(func() { action = offer.Failed(h.now(), err) })
 	}

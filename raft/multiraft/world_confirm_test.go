@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft/internal/repair"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
@@ -218,6 +219,25 @@ func TestAHeldSnapshotPinsNothingAtItsWitnesses(t *testing.T) {
 	w.crash(3)
 	w.isHeld = false
 	w.wantConfirmed(1)
+}
+
+// The witnesses lose their views before their first read.
+func TestAHoldDoesNotCountAsTheAbsenceOfAWitness(t *testing.T) {
+	w := newConfirmWorld(t)
+	defer w.writeAllTheTime()()
+	w.nodes[1].host.opts.IsHeld = func(raft.ReplicaKey) bool { return w.isHeld && w.offers > 0 }
+	w.beforeRead = func(ctx context.Context, id raft.NodeID) {
+		_ = w.sleep(ctx, time.Second)
+		w.nodes[id].host.views.dropReplica(replicaOn(id))
+	}
+	w.isHeld = true
+	w.addLearner()
+	w.idle(repair.WitnessTimeout + 5*time.Second)
+	w.isHeld, w.beforeRead = false, nil
+	w.wantConfirmed(2)
+	if read := w.recordsRead(2, 3); read != confirmRecords {
+		t.Errorf("the witnesses have read %d records, want %d", read, confirmRecords)
+	}
 }
 
 func TestABusyReceiverCostsNoReadsAndNoViews(t *testing.T) {

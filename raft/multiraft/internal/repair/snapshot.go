@@ -225,8 +225,11 @@ func (o *Offer) Failed(now time.Time, err error) Action {
 // there is no witness after that either.
 func (o *Offer) lacksWitness(e *NoWitnessError) Action {
 	if e.HasRead {
-		o.lostTransfers++
+		// The witnesses may be back by now, and have only lost their views.
 		o.absentSince = time.Time{}
+		if o.lostTransfers++; o.lostTransfers < witnessTries && !e.IsMarked {
+			return Wait
+		}
 	}
 	if e.CheckpointErr != nil && (o.hasGivenUp || o.isUrgent(e.CheckpointErr)) {
 		o.hasGivenUp, o.lacksCheckpoint = true, true

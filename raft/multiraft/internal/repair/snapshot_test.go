@@ -150,6 +150,23 @@ func TestTransfersDoNotLoseTheirWitnessesForEver(t *testing.T) {
 	checkRows(t, []row{{"the last attempt", o.compared("", right, right, halted).next(time.Hour, group), "unconfirmed"}})
 }
 
+func TestALongTransferBeginsAgainAfterItsWitnessHasRestarted(t *testing.T) {
+	afterLosses := func(losses int, isMarked bool) string {
+		o, group := new(offerTo), groupOf(right, right, halted)
+		for range losses {
+			o.next(0, group)
+			o.offer.Failed(start.Add(WitnessTimeout), &NoWitnessError{Since: start, IsAbsent: true, HasRead: true, IsMarked: isMarked})
+		}
+		return o.next(WitnessTimeout, group)
+	}
+	checkRows(t, []row{
+		{"once", afterLosses(1, false), "confirmed"},
+		{"twice", afterLosses(2, false), "confirmed"},
+		{"too often", afterLosses(witnessTries, false), "comparing -"},
+		{"another witness is marked", afterLosses(1, true), "comparing -"},
+	})
+}
+
 func TestWitnessesAreAskedAgainOnceTheLeadersMarkIsCleared(t *testing.T) {
 	members := []member{right.marked(), right, halted}
 	o := new(offerTo)
