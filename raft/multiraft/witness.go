@@ -48,17 +48,17 @@ func (s *snapshotSender) offer(req *sendRequest) (raft.Index, error) {
 			h.log.Info("no other replica can confirm the whole snapshot", "group", r.key.Group, "to", req.to.Replica)
 		}
 		index, err := s.stream(req, plan)
-		if !errors.Is(err, repair.ErrNotConfirmed) {
-			return index, err
-		}
-		h.log.Info("snapshot stopped", "group", r.key.Group, "to", req.to.Replica, "peer", req.to.Node, "err", err)
-		s.keepLogAfter(req, 0)
 		if e, ok := errors.AsType[*repair.NoWitnessError](err); ok {
 			// Nobody has waited for a witness while the transfer was held.
 			e.Since = e.Since.Add(req.parkedFor)
 		}
 		action = repair.Wait
-		r.worker.run(func() { action = offer.Failed(h.now(), err) })
+		r.worker.run(func() { action = offer.Ended(h.now(), err) })
+		if !errors.Is(err, repair.ErrNotConfirmed) {
+			return index, err
+		}
+		h.log.Info("snapshot stopped", "group", r.key.Group, "to", req.to.Replica, "peer", req.to.Node, "err", err)
+		s.keepLogAfter(req, 0)
 	}
 	return 0, errWithheld
 }

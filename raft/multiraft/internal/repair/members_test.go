@@ -197,7 +197,7 @@ func snapshot(members ...member) string {
 			if err == nil {
 				return describe(action, now)
 			}
-			action = offer.Failed(now, err)
+			action = offer.Ended(now, err)
 		}
 		switch action {
 		case Refuse:

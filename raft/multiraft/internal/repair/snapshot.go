@@ -28,8 +28,8 @@ const (
 	// witnessTries is the number of attempts that may fail because of damaged witnesses. It also limits the transfers that
 	// may lose their witnesses on the way.
 	witnessTries = 3
-	// absenceGapMax is how long after one absence of a witness another one counts as its continuation.
-	absenceGapMax = 5 * time.Minute
+	// attemptGapMax is how long a lack of witnesses is assumed to last while no attempt runs.
+	attemptGapMax = 5 * time.Minute
 	// WitnessGrace is how long a comparison waits for slow replicas after a majority has agreed.
 	WitnessGrace = 50 * time.Millisecond
 	// offerPause is the pause between two attempts to send a snapshot to a follower.
@@ -67,7 +67,7 @@ type Offers struct {
 // Offer is what a leader has learned in its attempts to send a snapshot to one follower.
 type Offer struct {
 	follower raft.Member
-	// group is the group at the start of the latest step, and steppedAt is the time of that step.
+	// group is the group at the start of the latest step, and steppedAt is when that step began or ended.
 	group     Group
 	steppedAt time.Time
 
@@ -100,7 +100,7 @@ type objection struct {
 }
 
 // Next decides what a leader does next for a follower. After CompareNext, the caller passes the comparison to
-// Offer.Compared. If the witnesses stop a snapshot, it passes their error to Offer.Failed. The offer is nil after Refuse.
+// Offer.Compared. After a transfer, it passes the result to Offer.Ended. The offer is nil after Refuse.
 func (all *Offers) Next(now time.Time, group Group, follower raft.Member) (*Offer, Plan) {
 	maps.DeleteFunc(all.byFollower, func(id raft.ReplicaID, o *Offer) bool {
 		// The mark is cleared when all voters were found equal, so there may be witnesses again.
@@ -111,7 +111,7 @@ func (all *Offers) Next(now time.Time, group Group, follower raft.Member) (*Offe
 		return nil, Plan{Action: Refuse}
 	}
 	o := all.byFollower[follower.Replica]
-	if o == nil {
+	if o == nil || (o.hasGivenUp && now.Sub(o.steppedAt) > attemptGapMax) {
 		if all.byFollower == nil {
 			all.byFollower = make(map[raft.ReplicaID]*Offer)
 		}
@@ -206,9 +206,9 @@ func (o *Offer) compareAll() {
 	o.comparesAll = true
 }
 
-// Failed takes the *MismatchError or *NoWitnessError that has stopped a snapshot. It returns CompareNext if Offers.Next
-// should be asked again at once, and otherwise Wait.
-func (o *Offer) Failed(now time.Time, err error) Action {
+// Ended takes the result of a transfer, which is a *MismatchError or *NoWitnessError if the witnesses have stopped it. It
+// returns CompareNext if Offers.Next should be asked again at once, and otherwise Wait.
+func (o *Offer) Ended(now time.Time, err error) Action {
 	o.steppedAt = now
 	if e, ok := errors.AsType[*NoWitnessError](err); ok {
 		return o.lacksWitness(e)
@@ -267,7 +267,7 @@ func (o *Offer) isUrgent(err error) bool {
 // waitsForAbsent records that a replica has not answered since the given time. It returns true until WitnessTimeout has
 // passed.
 func (o *Offer) waitsForAbsent(since time.Time) bool {
-	if o.absentSince.IsZero() || since.Sub(o.absentAt) > absenceGapMax {
+	if o.absentSince.IsZero() || since.Sub(o.absentAt) > attemptGapMax {
 		o.absentSince = since
 	}
 	o.absentAt = o.steppedAt

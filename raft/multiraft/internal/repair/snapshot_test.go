@@ -56,7 +56,7 @@ func (o *offerTo) compared(next string, members ...member) *offerTo {
 func afterMismatch(members ...member) *offerTo {
 	o := new(offerTo)
 	o.next(0, groupOf(members...))
-	o.offer.Failed(start, &MismatchError{Keys: span("c", "m")})
+	o.offer.Ended(start, &MismatchError{Keys: span("c", "m")})
 	return o
 }
 
@@ -140,7 +140,7 @@ func TestTransfersDoNotLoseTheirWitnessesForEver(t *testing.T) {
 		if plan := o.next(now, group); plan != "confirmed" {
 			t.Fatalf("attempt %d is %s", i, plan)
 		}
-		if o.offer.Failed(start.Add(now), &NoWitnessError{Since: start.Add(now), IsAbsent: true, HasRead: true}) != Wait {
+		if o.offer.Ended(start.Add(now), &NoWitnessError{Since: start.Add(now), IsAbsent: true, HasRead: true}) != Wait {
 			t.Fatalf("attempt %d does not wait for its witness", i)
 		}
 	}
@@ -155,7 +155,7 @@ func TestALongTransferBeginsAgainAfterItsWitnessHasRestarted(t *testing.T) {
 		o, group := new(offerTo), groupOf(right, right, halted)
 		for range losses {
 			o.next(0, group)
-			o.offer.Failed(start.Add(WitnessTimeout), &NoWitnessError{Since: start, IsAbsent: true, HasRead: true, IsMarked: isMarked})
+			o.offer.Ended(start.Add(WitnessTimeout), &NoWitnessError{Since: start, IsAbsent: true, HasRead: true, IsMarked: isMarked})
 		}
 		return o.next(WitnessTimeout, group)
 	}
@@ -164,6 +164,23 @@ func TestALongTransferBeginsAgainAfterItsWitnessHasRestarted(t *testing.T) {
 		{"twice", afterLosses(2, false), "confirmed"},
 		{"too often", afterLosses(witnessTries, false), "comparing -"},
 		{"another witness is marked", afterLosses(1, true), "comparing -"},
+	})
+}
+
+func TestWitnessesAreAskedAgainAfterALongBreak(t *testing.T) {
+	// The group commits no checkpoint, and the unconfirmed transfer breaks after an hour.
+	afterBreak := func(length time.Duration) string {
+		o, group := new(offerTo), groupOf(right, right, behind)
+		o.next(0, group)
+		o.offer.Ended(start, &NoWitnessError{Since: start, CheckpointErr: ErrLags})
+		o.next(0, group)
+		group.IsUnconfirmed = true
+		o.offer.Ended(start.Add(time.Hour), errDown)
+		return o.next(time.Hour+length, group)
+	}
+	checkRows(t, []row{
+		{"a short break", afterBreak(attemptGapMax), "unconfirmed"},
+		{"a long break", afterBreak(attemptGapMax + 1), "comparing -"},
 	})
 }
 
