@@ -254,7 +254,8 @@ func (s *snapshotSender) reportResult(req sendRequest, index raft.Index, ok bool
 				r.repair.offers.Forget(req.to.Replica)
 				now := s.h.now()
 				r.catchUps.keepLogFor(req.to, index, now, now.Sub(req.startedAt)-req.parkedFor)
-			} else {
+			} else if _, isBlocked := r.repair.offers.NextAttempt(req.to.Replica); !isBlocked {
+				// A blocked snapshot was not refused, and may wait for days.
 				r.keepAllUntil = s.h.now().Add(keepAfterRefusal)
 			}
 			r.worker.touch(r)

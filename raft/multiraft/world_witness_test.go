@@ -38,6 +38,16 @@ func TestAWrongLeaderSendsNoSnapshotToALaggingFollower(t *testing.T) {
 	w.wantValues("k9", "settled", "settled", "settled")
 }
 
+func TestADisputeDoesNotKeepTheLog(t *testing.T) {
+	w := newComparedWorld(t)
+	w.corrupt(1, "k9", []byte("w"))
+	w.haltOn(3)
+	w.idle(10 * time.Second)
+	if r, _ := w.nodes[1].host.find(2); len(w.reports) == 0 || r.keepAllUntil.After(w.now) {
+		t.Errorf("after %d reports of a dispute, the leader keeps its whole log for another %v", len(w.reports), r.keepAllUntil.Sub(w.now))
+	}
+}
+
 // A record of the leader goes wrong at each moment of a snapshot in turn. It is the first key, which is read first.
 func TestARecordThatGoesWrongDuringASnapshotGetsNoMajority(t *testing.T) {
 	for delay := time.Duration(0); ; delay += 4 * time.Millisecond {
