@@ -22,6 +22,13 @@ const sendPause = time.Second
 // damagedSendPause replaces sendPause at a damaged replica, whose next attempt will probably fail at the same block.
 const damagedSendPause = 10 * time.Second
 
+// Each offer to a busy receiver costs a checkpoint. So the pause grows to 1/busyPauseDivisor of the time for which the
+// receiver has been busy, up to busyPauseMax.
+const (
+	busyPauseDivisor = 4
+	busyPauseMax     = 10 * time.Second
+)
+
 // sendRequest is a request to send a snapshot to a follower.
 type sendRequest struct {
 	r         *replica
@@ -32,6 +39,8 @@ type sendRequest struct {
 	parkedFor time.Duration
 	// failed is true if the last attempt failed for a reason other than a busy receiver.
 	failed bool
+	// busySince is when the receiver was first busy. It is zero if the last attempt has ended otherwise.
+	busySince time.Time
 	// forRepair is true if the follower needs the snapshot only because it is damaged.
 	forRepair bool
 }
@@ -167,7 +176,7 @@ func (s *snapshotSender) sendNext() bool {
 		s.reportResult(req, index, false /* ok */)
 	case errors.Is(err, errGivenUp):
 		s.h.log.Info("snapshot given up", "group", req.r.key.Group, "to", req.to.Replica, "peer", req.to.Node, "err", err)
-		s.retryLater(req)
+		s.retryLater(req, false /* isBusy */)
 	case errors.Is(err, transport.ErrSnapshotRefused):
 		s.h.log.Info("snapshot refused by follower", "group", req.r.key.Group, "to", req.to.Replica, "peer", req.to.Node, "err", err)
 		s.reportResult(req, index, false /* ok */)
@@ -175,7 +184,7 @@ func (s *snapshotSender) sendNext() bool {
 		s.h.stats.snapshotsFailed.Add(1)
 		s.h.log.Warn("snapshot failed, will retry", "group", req.r.key.Group, "to", req.to.Replica, "peer", req.to.Node, "err", err)
 		req.failed = !errors.Is(err, transport.ErrSnapshotBusy)
-		s.retryLater(req)
+		s.retryLater(req, !req.failed)
 	}
 	return true
 }
@@ -232,11 +241,18 @@ func (s *snapshotSender) keepLogAfter(req *sendRequest, index raft.Index) {
 }
 
 // retryLater schedules another attempt after a failure.
-func (s *snapshotSender) retryLater(req sendRequest) {
-	req.notBefore = s.h.now().Add(sendPause)
-	if req.r.state.Damaged() {
-		req.notBefore = s.h.now().Add(damagedSendPause)
+func (s *snapshotSender) retryLater(req sendRequest, isBusy bool) {
+	now, pause := s.h.now(), sendPause
+	if isBusy {
+		req.busySince = cmp.Or(req.busySince, now)
+		pause = min(max(pause, now.Sub(req.busySince)/busyPauseDivisor), busyPauseMax)
+	} else {
+		req.busySince = time.Time{}
 	}
+	if req.r.state.Damaged() {
+		pause = damagedSendPause
+	}
+	req.notBefore = now.Add(pause)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.setMark(req.r.key, req.to.Replica, 0)

@@ -100,6 +100,10 @@ func (s *snapshotSender) open(req *sendRequest, plan repair.Plan) (outgoingSnaps
 		snapshot, err := req.r.state.Snapshot()
 		return outgoingSnapshot{Snapshot: snapshot}, err
 	}
+	// Otherwise the applier would drain the whole write buffer, while the writes of all its groups wait.
+	if err := req.r.state.PrepareSnapshot(); err != nil {
+		return outgoingSnapshot{}, err
+	}
 	began := s.h.now()
 	opened, err := s.snapshotAtCheckpoint(req)
 	if err != nil {

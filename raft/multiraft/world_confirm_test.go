@@ -2,11 +2,15 @@ package multiraft
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft/internal/repair"
@@ -249,6 +253,45 @@ func TestABusyReceiverCostsNoReadsAndNoViews(t *testing.T) {
 	w.run(10 * time.Second)
 	if views := len(w.nodes[3].host.views.kept); w.offers < 5 || views > 1 || w.recordsRead(2, 3) > 0 {
 		t.Errorf("after %d offers node 3 keeps %d views, and the nodes have read these bytes: %v", w.offers, views, w.readBytes)
+	}
+}
+
+func TestABusyReceiverIsAskedLessAndLessOften(t *testing.T) {
+	w := newConfirmWorld(t)
+	w.isBusy = true
+	w.addLearner()
+	w.idle(2 * time.Minute)
+	if w.offers > 25 {
+		t.Errorf("got %d offers in two minutes, want at most 25", w.offers)
+	}
+	w.isBusy = false
+	offers := w.offers
+	w.idle(busyPauseMax)
+	if w.offers != offers+1 {
+		t.Errorf("got %d offers in the longest pause, want 1", w.offers-offers)
+	}
+}
+
+// The checkpoint fails, so the applier has opened no snapshot, which would drain the buffer too.
+func TestASenderDrainsTheWriteBufferBeforeItsCheckpoint(t *testing.T) {
+	w := newConfirmWorld(t)
+	states, err := statestore.Open(statestore.Options{Dir: "state", FS: vfs.NewMem(), Logger: slog.New(slog.DiscardHandler), OnFatal: func(err error) { t.Error(err) }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer states.Close()
+	follower, _ := w.nodes[2].host.find(2)
+	follower.state = states.Replica(follower.key)
+	b := follower.state.NewBatch()
+	defer b.Close()
+	b.Set([]byte("k"), []byte("v"))
+	b.SetApplied(1, 1, w.statusOf(1).Membership)
+	if err := b.Commit(); err != nil || follower.state.BufferedBytes() == 0 {
+		t.Fatalf("nothing is buffered (error: %v)", err)
+	}
+	_, err = w.nodes[2].host.snapshotSender.open(&sendRequest{r: follower}, repair.Plan{Witnesses: make([]raft.Member, 1)})
+	if bytes := follower.state.BufferedBytes(); !errors.Is(err, repair.ErrNotConfirmed) || bytes > 0 {
+		t.Errorf("got the error %v with %d buffered bytes, want a failed checkpoint and none", err, bytes)
 	}
 }
 

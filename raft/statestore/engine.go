@@ -44,6 +44,8 @@ type engine interface {
 	// bufferedBytes returns the size of the latest commits to a replica, which are only in
 	// memory.
 	bufferedBytes(prefix []byte) int
+	// drainReplica empties the write buffer of a replica, without blocking its commits.
+	drainReplica(prefix []byte) error
 	// excise durably removes [lo, hi).
 	excise(lo, hi []byte) error
 

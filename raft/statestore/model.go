@@ -225,7 +225,8 @@ func (e modelEngine) prefetch([]byte, []uint32)             {}
 func (e modelEngine) waitsForDisk() bool                    { return false }
 func (e modelEngine) lookAhead(*Replica, [][]byte, int) int { return 0 }
 
-func (e modelEngine) bufferedBytes([]byte) int { return 0 }
+func (e modelEngine) bufferedBytes([]byte) int  { return 0 }
+func (e modelEngine) drainReplica([]byte) error { return nil }
 
 func (e modelEngine) newBatch(r *Replica) rawBatch { return &modelBatch{engine: e, prefix: r.prefix} }
 

@@ -34,6 +34,14 @@ type Snapshot struct {
 	err error
 }
 
+// PrepareSnapshot empties the write buffer while commits go on. Snapshot blocks them until it has written what is left.
+func (r *Replica) PrepareSnapshot() error {
+	if err := r.engine.drainReplica(r.prefix); err != nil {
+		return fmt.Errorf("snapshot of group %d: %w", r.id.Group, err)
+	}
+	return nil
+}
+
 // Snapshot returns a snapshot of the current state. It must be closed. The error
 // is ErrNoState if nothing was applied.
 func (r *Replica) Snapshot() (*Snapshot, error) {
