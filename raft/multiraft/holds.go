@@ -138,7 +138,7 @@ func (t *learnerTransfer) checkLimits() error {
 	if t.sender.h.now().Sub(t.parkedAt) >= parkedTimeMax {
 		return errParkedTooLong
 	}
-	if pinsTooMuch := t.sender.h.opts.PinsTooMuch; pinsTooMuch != nil && pinsTooMuch() {
+	if t.sender.h.pinsTooMuch() {
 		return errPinnedFiles
 	}
 	t.sender.mu.Lock()

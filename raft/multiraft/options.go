@@ -94,7 +94,7 @@ type nodeOptions struct {
 	// a replica, so it must be cheap and not block.
 	SnapshotLearners func() bool
 	// PinsTooMuch, if set, reports whether the files that only snapshots keep take too much of the disk. Held snapshots
-	// are then given up. It must not block.
+	// are then given up, and on a nearly full disk also old views of checkpoints. It must not block.
 	PinsTooMuch func() bool
 	// OnCatchUp, if set, receives the size of the entries that are sent to a learner, after its snapshot or in place of
 	// one, until it has caught up. It must not block.

@@ -151,6 +151,6 @@ func (p *transferPace) hasRoom(sentBytes int64) bool {
 }
 
 // lacksRoom reports whether work that keeps old files of the state store should end as soon as it can.
-func (h *Host) lacksRoom() bool {
-	return h.trimmer.diskFull.Load() || (h.opts.PinsTooMuch != nil && h.opts.PinsTooMuch())
-}
+func (h *Host) lacksRoom() bool { return h.trimmer.diskFull.Load() || h.pinsTooMuch() }
+
+func (h *Host) pinsTooMuch() bool { return h.opts.PinsTooMuch != nil && h.opts.PinsTooMuch() }

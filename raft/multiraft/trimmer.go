@@ -122,7 +122,8 @@ const (
 func (t *trimmer) trim() {
 	now := t.h.now()
 	t.clearSuspects()
-	t.h.views.dropIdle(now)
+	// A full disk alone is no reason, or a cluster that grows because it is full could confirm no large snapshot.
+	t.h.views.dropIdle(now, t.diskFull.Load() && t.h.pinsTooMuch())
 	t.flushIfOld(now)
 	flushed := t.flushed.Swap(false)
 	if flushed {

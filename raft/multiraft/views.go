@@ -143,8 +143,12 @@ func (vs *views) dropReplica(key raft.ReplicaKey) {
 	vs.drop(func(v *keptView) bool { return v.id.Replica == key })
 }
 
-func (vs *views) dropIdle(now time.Time) {
-	vs.drop(func(v *keptView) bool { return !v.borrowed && now.Sub(v.lastUsed) > viewIdleMax })
+// dropIdle closes the views that nobody reads. If the disk needs the files that views keep, it also closes old ones that are
+// in use. Another witness then takes over.
+func (vs *views) dropIdle(now time.Time, needsFiles bool) {
+	vs.drop(func(v *keptView) bool {
+		return (!v.borrowed && now.Sub(v.lastUsed) > viewIdleMax) || (needsFiles && now.Sub(v.openedAt) > viewIdleMax)
+	})
 }
 
 // close closes all views, and waits for their readers.

@@ -178,6 +178,25 @@ func TestAnotherWitnessTakesOver(t *testing.T) {
 	}
 }
 
+func TestAWitnessGivesUpAViewThatFillsItsDisk(t *testing.T) {
+	for _, c := range []struct{ isFull, pinsTooMuch bool }{{true, true}, {true, false}, {false, true}} {
+		w := newConfirmWorld(t)
+		w.nodes[2].host.SpareRoom(c.isFull)
+		w.nodes[2].host.opts.PinsTooMuch = func() bool { return c.pinsTooMuch }
+		w.beforeRead = func(ctx context.Context, _ raft.NodeID) { _ = w.sleep(ctx, viewIdleMax/8) }
+		w.addLearner()
+		w.idle(viewIdleMax / 2)
+		w.mustPropose(2, "y=new")
+		young := len(w.nodes[2].host.views.kept)
+		w.idle(viewIdleMax/2 + 5*time.Second)
+		if old := len(w.nodes[2].host.views.kept); young != 1 || (old == 0) != (c.isFull && c.pinsTooMuch) {
+			t.Errorf("%+v: node 2 has kept %d young and %d old views", c, young, old)
+		}
+		w.beforeRead = nil
+		w.wantConfirmed(1)
+	}
+}
+
 func TestASnapshotBeginsAgainIfAllWitnessesLoseTheirViews(t *testing.T) {
 	w := newConfirmWorld(t)
 	w.addLearner()
