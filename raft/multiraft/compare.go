@@ -94,9 +94,6 @@ func (h *Host) CompareTrusting(ctx context.Context, group raft.GroupID, keys sta
 		return Comparison{}, errNoPeers
 	}
 	c, basis := r.compare(ctx, keys, checkpointWait, trusted, !pace.IsUrgent(ctx))
-	if i := basis.Readings.Local(); i >= 0 && c.Replicas[i].Finding == Equal {
-		r.worker.run(func() { r.repair.offers.LeaderWasRight(repair.UpTo(keys, c.Next)) })
-	}
 	return c, basis.Err
 }
 
@@ -128,6 +125,11 @@ func (r *replica) compare(
 		c.addDifferences(ctx, readers, reference, keys)
 	} else {
 		c.Next, err = readers.skipUnreadable(keys)
+	}
+	if i := readings.Local(); i >= 0 && c.Replicas[i].Finding == Equal {
+		r.worker.run(func() { r.repair.offers.LeaderWasRight(repair.UpTo(keys, c.Next)) })
+	} else if i >= 0 && c.Replicas[i].Finding == Disputed {
+		r.worker.run(func() { r.repair.offers.LeaderWasDisputed(repair.UpTo(keys, c.Next)) })
 	}
 	readers.forEach(readings, func(i int, answer *repair.Reading) {
 		outcome := readings.Outcome(answer, verdicts[i].Finding, repair.UpTo(keys, c.Next))

@@ -38,6 +38,31 @@ func TestAWrongLeaderSendsNoSnapshotToALaggingFollower(t *testing.T) {
 	w.wantValues("k9", "settled", "settled", "settled")
 }
 
+// The nodes 1 and 2 have the same wrong record, so node 2 would confirm the snapshot for node 5.
+func TestASnapshotDecidesNoDisputeAmongFiveVoters(t *testing.T) {
+	w := newWorld(t, 5, func(o *Options) {
+		withPeers(o)
+		keepNoLog(o)
+	})
+	w.group(2, 1 /* preferred */, 1, 2, 3, 4, 5)
+	w.mustPropose(2, "9=v")
+	w.idle(15 * time.Second)
+	w.leaveBehind(5)
+	w.corrupt(1, "k9", []byte("w"))
+	w.corrupt(2, "k9", []byte("w"))
+	if v := w.trust(0); v[0].Finding != Disputed {
+		t.Fatalf("got the verdicts %+v, want a dispute", v)
+	}
+	w.startNode(5)
+	w.idle(5 * time.Second)
+	if w.nodes[5].host.Stats().SnapshotsInstalled > 0 {
+		t.Fatal("a snapshot was sent during the dispute")
+	}
+	w.trust(3)
+	w.idle(10 * time.Second)
+	w.wantValues("k9", "v", "v", "v", "v", "v")
+}
+
 func TestADisputeDoesNotKeepTheLog(t *testing.T) {
 	w := newComparedWorld(t)
 	w.corrupt(1, "k9", []byte("w"))

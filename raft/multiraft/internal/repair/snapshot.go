@@ -2,6 +2,7 @@ package repair
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"maps"
 	"slices"
@@ -62,6 +63,9 @@ type Comparison struct {
 // Offers has an offer for each follower that waits for a snapshot. The zero value is empty.
 type Offers struct {
 	byFollower map[raft.ReplicaID]*Offer
+	// disputed covers the ranges in which the leader's records were last found disputed, or is nil. Each offer compares it
+	// first, because in a group of five the one witness may be on the leader's side.
+	disputed *statestore.KeyRange
 }
 
 // Offer is what a leader has learned in its attempts to send a snapshot to one follower.
@@ -75,6 +79,8 @@ type Offer struct {
 	toCompare *statestore.KeyRange
 	// comparesAll is true once toCompare has been set to all keys.
 	comparesAll bool
+	// knowsDispute is true once toCompare has been set to Offers.disputed, since the latest dispute.
+	knowsDispute bool
 	// objection is from the last comparison, if that has found the leader's state unfit for a snapshot.
 	objection *objection
 
@@ -118,6 +124,9 @@ func (all *Offers) Next(now time.Time, group Group, follower raft.Member) (*Offe
 		o = &Offer{follower: follower}
 		all.byFollower[follower.Replica] = o
 	}
+	if all.disputed != nil && o.toCompare == nil && !o.knowsDispute {
+		o.toCompare, o.knowsDispute = new(*all.disputed), true
+	}
 	o.group, o.steppedAt = group, now
 	return o, o.plan()
 }
@@ -143,10 +152,35 @@ func (all *Offers) IsLeaderUnfit(now time.Time) bool {
 	return false
 }
 
-// LeaderWasRight records that some other comparison has found the leader's records right in a range. That ends the pause
-// of a dispute there.
+// LeaderWasDisputed records that a comparison has found the leader's records disputed in a range.
+func (all *Offers) LeaderWasDisputed(keys statestore.KeyRange) {
+	d := cmp.Or(all.disputed, &keys)
+	if bytes.Compare(d.Lo, keys.Lo) < 0 {
+		keys.Lo = d.Lo
+	}
+	if endsBefore(keys, *d) {
+		keys.Hi = d.Hi
+	}
+	all.disputed = &statestore.KeyRange{Lo: bytes.Clone(keys.Lo), Hi: bytes.Clone(keys.Hi)}
+	for _, o := range all.byFollower {
+		o.knowsDispute = false
+	}
+}
+
+func endsBefore(a, b statestore.KeyRange) bool {
+	return a.Hi != nil && (b.Hi == nil || bytes.Compare(a.Hi, b.Hi) < 0)
+}
+
+// LeaderWasRight records that a comparison has found the leader's records right in a range. That ends a dispute there, and
+// its pause.
 func (all *Offers) LeaderWasRight(keys statestore.KeyRange) {
 	startsBeforeEnd := func(a, b statestore.KeyRange) bool { return b.Hi == nil || bytes.Compare(a.Lo, b.Hi) < 0 }
+	if d := all.disputed; d != nil && bytes.Compare(keys.Lo, d.Lo) <= 0 && startsBeforeEnd(*d, keys) {
+		d.Lo = bytes.Clone(keys.Hi)
+		if !endsBefore(keys, *d) {
+			all.disputed = nil
+		}
+	}
 	for _, o := range all.byFollower {
 		if o.objection != nil && startsBeforeEnd(keys, o.objection.keys) && startsBeforeEnd(o.objection.keys, keys) {
 			o.objection = nil

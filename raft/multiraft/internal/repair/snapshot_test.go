@@ -92,6 +92,32 @@ func TestADisputeIsComparedRarelyUnlessItMayBeSettled(t *testing.T) {
 	})
 }
 
+func TestAnOfferComparesWhatIsKnownToBeDisputed(t *testing.T) {
+	members := []member{right, right, halted}
+	o, group := new(offerTo), groupOf(members...)
+	after := func(note func(statestore.KeyRange), lo, hi string) string {
+		note(span(lo, hi))
+		o.Forget(memberAt(2).Replica)
+		return o.next(0, group)
+	}
+	checkRows(t, []row{
+		{"a dispute", after(o.LeaderWasDisputed, "f", "h"), "comparing f-h"},
+		{"an earlier one", after(o.LeaderWasDisputed, "c", "d"), "comparing c-h"},
+		{"a later one", after(o.LeaderWasDisputed, "k", ""), "comparing c-"},
+		{"right before them", after(o.LeaderWasRight, "", "b"), "comparing c-"},
+		{"right in the last one", after(o.LeaderWasRight, "k", ""), "comparing c-"},
+		{"right in the first one", after(o.LeaderWasRight, "", "f"), "comparing f-"},
+		{"right in the rest", after(o.LeaderWasRight, "f", ""), "confirmed"},
+	})
+	for range 2 {
+		o.LeaderWasDisputed(span("c", "d"))
+		checkRows(t, []row{
+			{"an offer that is older than the dispute", o.next(0, group), "comparing c-d"},
+			{"after its comparison", o.compared("", members...).next(0, group), "confirmed"},
+		})
+	}
+}
+
 func TestALeaderIsUnfitUntilTheNextComparisonIsDue(t *testing.T) {
 	isUnfit := func(after time.Duration, members ...member) string {
 		return fmt.Sprint(afterMismatch(members...).compared("", members...).IsLeaderUnfit(start.Add(after)))
