@@ -119,6 +119,7 @@ func (n *node) Send(to raft.NodeID, messages []raft.Message) {
 	greeting := n.greeting()
 	for i := range messages {
 		w.raft.onSend(n, &messages[i])
+		w.wrong.onSend(&messages[i])
 	}
 	for _, d := range w.network.datagramDelays(endpoint(n.num), endpoint(peer.num)) {
 		w.after(d, func() { peer.deliver(greeting, messages) })

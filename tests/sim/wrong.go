@@ -26,10 +26,10 @@ type wrongRecord struct {
 	// wasCopied is true if the record was copied while no voter could be a witness, or by a copy that could not wait
 	// for one. Even then the replicas that have it must not outvote a correct replica.
 	wasCopied bool
-	// offers has the latest copy with the record at each index, and halted has the checkpoints at which a replica has
-	// answered that it has halted. The replica may be repaired before the copy ends, but is not asked again.
+	// offers has the latest copy with the record at each index.
 	offers map[raft.Index]offeredCopy
-	halted map[transport.Checkpoint]bool
+	// haltedAt is when each replica has last said that it has halted.
+	haltedAt map[raft.ReplicaKey]time.Duration
 }
 
 // offeredCopy is a snapshot or a piece of a patch.
@@ -64,7 +64,7 @@ func (w *world) plantWrongRecord() {
 	r.n.states.Flush()
 	w.note("wrong", r.n.num, uint64(r.Key.Group), uint64(key[0]), nil)
 	w.wrong = &wrongRecord{w: w, replica: r.Key, key: key, plantedAt: w.now, unconfirmedBefore: w.unconfirmedCopies()}
-	w.wrong.offers, w.wrong.halted = make(map[raft.Index]offeredCopy), make(map[transport.Checkpoint]bool)
+	w.wrong.offers, w.wrong.haltedAt = make(map[raft.Index]offeredCopy), make(map[raft.ReplicaKey]time.Duration)
 	w.counts.Wrong++
 	if w.chance(50) {
 		// Delay comparisons, so that snapshots and patches have time to encounter the record.
@@ -117,11 +117,7 @@ func (x *wrongRecord) onCopyOffered(offer offeredCopy) {
 		if r.Key.Group != key.Group || !status.Membership.IsVoter(r.Key.Replica) {
 			continue
 		}
-		// A leader does not ask a replica whose last report was that it has halted.
-		isReportedHalted := func(m multiraft.MemberStatus) bool { return m.Replica == r.Key.Replica && m.Damage == raft.Halted }
-		hadHalted := x.halted[transport.Checkpoint{Replica: r.Key, Index: offer.from.Index}] ||
-			(!isPatch && slices.ContainsFunc(status.Members, isReportedHalted))
-		if r.n == sender || r.n == receiver || hadHalted || g.blockedAt(r) != 0 || !r.canRead(string(x.key)) {
+		if r.n == sender || r.n == receiver || x.hasJustHalted(r.Key) || g.blockedAt(r) != 0 || !r.canRead(string(x.key)) {
 			witnesses--
 		}
 		// The witnesses may be down, so the group may need the receiver for a quorum.
@@ -133,12 +129,29 @@ func (x *wrongRecord) onCopyOffered(offer offeredCopy) {
 	x.mayBeCopied = x.mayBeCopied || witnesses == 0 || urgent || x.w.now-x.plantedAt >= witnessPatience
 }
 
+// haltedNewsAge is how long a copy may go without a witness that was halted, because its repair is not known yet.
+const haltedNewsAge = time.Second
+
+// hasJustHalted reports whether a replica was halted a moment ago. It takes only the replica's own word, because a leader
+// with an outdated opinion is at fault.
+func (x *wrongRecord) hasJustHalted(key raft.ReplicaKey) bool {
+	at, ok := x.haltedAt[key]
+	return ok && x.w.now-at <= haltedNewsAge
+}
+
+// onSend is called for each message of Raft.
+func (x *wrongRecord) onSend(m *raft.Message) {
+	if reply, ok := m.Body.(*raft.AppendEntriesReply); x != nil && ok && reply.Damage == raft.Halted {
+		x.haltedAt[raft.ReplicaKey{Group: m.Group, Replica: m.From}] = x.w.now
+	}
+}
+
 // onHalted is called when a replica answers the read of a checkpoint with transport.PieceHalted.
 func (x *wrongRecord) onHalted(c transport.Checkpoint) {
 	if x == nil || c.Replica.Group != x.replica.Group {
 		return
 	}
-	x.halted[c] = true
+	x.haltedAt[c.Replica] = x.w.now
 	if offer, ok := x.offers[c.Index]; ok {
 		x.onCopyOffered(offer)
 	}
