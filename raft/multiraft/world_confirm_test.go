@@ -294,7 +294,9 @@ func TestABusyReceiverIsAskedLessAndLessOften(t *testing.T) {
 // The checkpoint fails, so the applier has opened no snapshot, which would drain the buffer too.
 func TestASenderDrainsTheWriteBufferBeforeItsCheckpoint(t *testing.T) {
 	w := newConfirmWorld(t)
-	states, err := statestore.Open(statestore.Options{Dir: "state", FS: vfs.NewMem(), Logger: slog.New(slog.DiscardHandler), OnFatal: func(err error) { t.Error(err) }})
+	states, err := statestore.Open(statestore.Options{
+		Dir: "state", FS: vfs.NewMem(), Logger: slog.New(slog.DiscardHandler), OnFatal: func(err error) { t.Error(err) },
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
