@@ -78,9 +78,14 @@ func (p *planner) expectSwap(g topology.Group) {
 	}
 	// Without its newest voters, a group is where it was before the number of replicas rose.
 	outgoing := kept[size:]
+	dropsLearner := len(incoming) > 0 && isAbandoned(p.state.Placement(g.ID), incoming[0])
+	if dropsLearner {
+		// That change keeps all voters, and a maintenance can hold it up for hours.
+		outgoing = nil
+	}
 	switch {
 	case len(incoming) == 0:
-	case len(outgoing) > 0 || isAbandoned(p.state.Placement(g.ID), incoming[0]):
+	case len(outgoing) > 0 || dropsLearner:
 		for _, m := range incoming {
 			p.release(g.ID, m.Node)
 		}
