@@ -24,7 +24,8 @@
 //	plan_regroup.go   how many groups there are
 //	plan_shrink.go    which groups are removed, also if a growth is taken back
 //	plan_separate.go  whether each shard gets its own group
-//	plan_replicas.go  which learners become voters, and which replicas a group has too many
+//	plan_replicas.go  what each group needs, and which replicas it has too many
+//	plan_repair.go    which learners replace lost or drained voters
 //	queue.go          which copies of shards and replicas run
 //	plan_zones.go     which replicas move to another zone
 //	plan_orders.go    which replicas move, or stay, because an operator has said so

@@ -82,14 +82,24 @@ func (p *planner) addLearnerInZone(stable stableGroup, from, to CandidateNode) {
 // does not wait until the other groups are repaired.
 func (p *planner) evenOutConfigZones(g topology.Group, observed topology.ObservedGroup, voters []topology.ObservedMember) {
 	stable := stableGroup{g, voters, observed.Leader}
+	if from, to, ok := p.findZoneMove(stable); ok && (!p.zoning.incomplete || p.zoning.avoided) {
+		p.addLearnerInZone(stable, from, to)
+	} else {
+		p.shrinkConfigForZones(g, observed, voters)
+	}
+}
+
+// shrinkConfigForZones keeps only the fewest of these voters of the config group, if only then it survives the loss of any
+// zone. It reports whether that is so.
+func (p *planner) shrinkConfigForZones(g topology.Group, observed topology.ObservedGroup, voters []topology.ObservedMember) bool {
 	isUrgent := p.zoning.incomplete && !p.zoning.repairsWait && p.hasWeakZone(voters)
 	mayShrink := !p.zoning.incomplete || isUrgent
 	survivesWithFewer := p.allRespond(g) && mayShrink && p.zoning.survivesAnyZone(ConfigReplicasMin, countByZone(p.candidatesOf(voters)))
-	if from, to, ok := p.findZoneMove(stable); ok && (!p.zoning.incomplete || p.zoning.avoided) {
-		p.addLearnerInZone(stable, from, to)
-	} else if survivesWithFewer && p.weakensZones(ConfigReplicasMin, len(voters)) {
-		p.shrink(g, observed, voters, ConfigReplicasMin, "only with fewer voters the config group survives the loss of any zone")
+	if !survivesWithFewer || !p.weakensZones(ConfigReplicasMin, len(voters)) {
+		return false
 	}
+	p.shrink(g, observed, voters, ConfigReplicasMin, "only with fewer voters the config group survives the loss of any zone")
+	return true
 }
 
 // weakensZones reports whether the config group could survive the loss of any one zone with the smaller number of

@@ -137,3 +137,31 @@ func mixZones(t *testing.T, seeds uint64) {
 		})
 	}
 }
+
+// A learner that is ready before the others of its group must replace the voter of its own zone.
+func TestStaggeredDrainsWeakenNoZone(t *testing.T) {
+	for seed := range uint64(30) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		f := newFleet(t, topologytest.AutoGroups(64), gb, machines(3, "abc", 2 /* cores */, 100*gb))
+		f.join(machines(6+random.IntN(4), "abc", 2 /* cores */, 100*gb)[3:]...)
+		f.settle()
+		step := func() (isBusy bool) {
+			isBusy = f.step()
+			view := newPlanner(f.state, f.observe())
+			for _, g := range view.observed.Groups {
+				if voters, _ := splitMembers(g.Members); view.hasWeakZone(voters) {
+					t.Fatalf("seed %d: one zone has half the voters of group %d: %v", seed, g.ID, voters)
+				}
+			}
+			return isBusy
+		}
+		for _, i := range random.Perm(len(f.state.Nodes) - 3) {
+			f.mustOrder(topology.DrainNode{Node: raft.NodeID(4 + i)})
+			for range random.IntN(3) {
+				step()
+			}
+		}
+		for step() {
+		}
+	}
+}
