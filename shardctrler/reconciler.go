@@ -33,8 +33,8 @@ type Reconciler struct {
 	// heardAt records when each node last responded.
 	heardAt map[raft.NodeID]time.Time
 	leaders map[raft.GroupID]observedLeader
-	// heldSince maps each group to the end of its latest leader transfer. Entries expire after transferHold.
-	heldSince map[raft.GroupID]time.Time
+	// transfers maps each group to its latest leader transfer. Entries expire after transferHold.
+	transfers map[raft.GroupID]endedTransfer
 	learners  map[raft.ReplicaKey]learnerProgress
 	// config is the number of the latest config at the last turn.
 	config shardmap.ConfigNum
@@ -63,7 +63,7 @@ func NewReconciler() *Reconciler {
 		attempts:    make(map[topology.OperationID]*sendState),
 		heardAt:     make(map[raft.NodeID]time.Time),
 		leaders:     make(map[raft.GroupID]observedLeader),
-		heldSince:   make(map[raft.GroupID]time.Time),
+		transfers:   make(map[raft.GroupID]endedTransfer),
 		damaged:     make(map[raft.ReplicaKey]damageRecord),
 		silentSince: make(map[raft.NodeID]time.Time),
 	}
@@ -161,11 +161,7 @@ func (r *Reconciler) forgetEnded(in TurnInput) {
 	if len(r.leaders) > len(in.State.Groups) {
 		maps.DeleteFunc(r.leaders, func(id raft.GroupID, _ observedLeader) bool { _, exists := in.State.Group(id); return !exists })
 	}
-	for g, since := range r.heldSince {
-		if in.Now.Sub(since) >= transferHold {
-			delete(r.heldSince, g)
-		}
-	}
+	maps.DeleteFunc(r.transfers, func(_ raft.GroupID, t endedTransfer) bool { return in.Now.Sub(t.at) >= transferHold })
 }
 
 // Waits lists what the pending operations and the stuck moves wait for, with their age.

@@ -28,9 +28,9 @@ const (
 	changeTimeout = 10 * time.Second
 	// transferHold is how long a group keeps its leader after a transfer.
 	transferHold = planner.TransferHold
-	// transferHoldUrgent replaces transferHold while the leader is slow or in maintenance. It is longer than observeEvery,
-	// so that the reports show by then whether the transfer has worked.
-	transferHoldUrgent = 5 * time.Second
+	// transferHoldBrief replaces transferHold if the leader is slow or in maintenance, or the members have changed. It is
+	// longer than observeEvery, so that the reports show by then whether the transfer has worked.
+	transferHoldBrief = 5 * time.Second
 )
 
 // These constants set how often the leader of a move's target is polled. Polling is frequent at first, because most
@@ -95,14 +95,14 @@ func (r *Reconciler) recordResult(in TurnInput, result SendResult) topology.Comm
 		return command
 	}
 	a.notBefore = in.Now.Add(resendAfter)
-	switch o.Body.(type) {
+	switch body := o.Body.(type) {
 	case topology.ChangeMembership, topology.Recover:
 		// The operation ends when the new membership is observed.
 		return nil
 	case topology.Settle:
 		return shardsReportCommand(in.State, o, result)
 	case topology.TransferLeader:
-		r.holdLeader(in.Now, o)
+		r.holdLeader(in.Now, body)
 	}
 	return topology.Finish{Operation: o.ID, Done: true, Detail: result.Detail}
 }
@@ -136,11 +136,11 @@ func (a *sendState) backoff() time.Duration {
 // retried.
 func (r *Reconciler) giveUp(now time.Time, o topology.Operation, a *sendState, result SendResult) topology.Command {
 	age := now.Sub(a.began)
-	_, isTransfer := o.Body.(topology.TransferLeader)
+	transfer, isTransfer := o.Body.(topology.TransferLeader)
 	_, isChange := o.Body.(topology.ChangeMembership)
 	switch {
 	case isTransfer && age > transferTimeout:
-		r.holdLeader(now, o)
+		r.holdLeader(now, transfer)
 	case isChange && result.Leader == 0 && age > changeTimeout:
 		// A new plan may fit the current state better. If the abandoned change still takes effect, the leader will
 		// report the new membership.
@@ -150,16 +150,23 @@ func (r *Reconciler) giveUp(now time.Time, o topology.Operation, a *sendState, r
 	return topology.Finish{Operation: o.ID, Detail: "given up: " + result.Detail}
 }
 
-// holdLeader blocks further leader transfers in the operation's group for a while.
-func (r *Reconciler) holdLeader(now time.Time, o topology.Operation) {
-	g, _ := o.Group()
-	r.heldSince[g] = now
+// endedTransfer is the time at which a leader transfer ended, and the group's epoch then.
+type endedTransfer struct {
+	at    time.Time
+	epoch uint64
+}
+
+// holdLeader blocks further leader transfers in the group for a while.
+func (r *Reconciler) holdLeader(now time.Time, t topology.TransferLeader) {
+	r.transfers[t.Group] = endedTransfer{now, t.Epoch}
 }
 
 // isHeld reports whether a recent transfer blocks another one.
 func (r *Reconciler) isHeld(in TurnInput, g *topology.ObservedGroup) bool {
-	since, held := r.heldSince[g.ID]
-	return held && (in.Now.Sub(since) < transferHoldUrgent || !topology.MustHandOver(in.State, g.Leader))
+	last, held := r.transfers[g.ID]
+	// The leader of a replica that moves hands over to any voter. The preferred leader is chosen only among the new members.
+	isBrief := g.Epoch != last.epoch || topology.MustHandOver(in.State, g.Leader)
+	return held && (in.Now.Sub(last.at) < transferHoldBrief || !isBrief)
 }
 
 // retryAt makes a group's failed operations and moves retry at once at its new leader.

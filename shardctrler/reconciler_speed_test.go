@@ -16,12 +16,24 @@ func TestALeaderThatMustHandOverIsHeldBriefly(t *testing.T) {
 		run, r, now := settledCluster(t), NewReconciler(), time.Unix(1_000, 0)
 		run.apply(t, cause)
 		run.turn(r, now.Add(-newLeaderGrace), allUp(run.state))
-		r.holdLeader(now, topology.Operation{Body: topology.TransferLeader{Group: 1, To: 3}})
+		r.holdLeader(now, topology.TransferLeader{Group: 1, Epoch: run.state.Groups[0].Epoch, To: 3})
 		for _, elapsed := range []time.Duration{0, hold - time.Millisecond, hold} {
 			run.turn(r, now.Add(elapsed), allUp(run.state))
 			if isHeld := r.observed.Groups[0].Hold; isHeld != (elapsed < hold) {
 				t.Errorf("%+v: node 1 is held after %v: %t", cause, elapsed, isHeld)
 			}
+		}
+	}
+}
+
+func TestALeaderIsHeldBrieflyIfTheMembersHaveChanged(t *testing.T) {
+	run, r, now := settledCluster(t), NewReconciler(), time.Unix(1_000, 0)
+	run.turn(r, now.Add(-newLeaderGrace), allUp(run.state))
+	r.holdLeader(now, topology.TransferLeader{Group: 1, Epoch: run.state.Groups[0].Epoch - 1, To: 3})
+	for _, elapsed := range []time.Duration{0, transferHoldBrief} {
+		run.turn(r, now.Add(elapsed), allUp(run.state))
+		if isHeld := r.observed.Groups[0].Hold; isHeld != (elapsed == 0) {
+			t.Errorf("the leader is held after %v: %t", elapsed, isHeld)
 		}
 	}
 }
