@@ -116,7 +116,7 @@ func (j *junction) isSilent() bool {
 	return j.t.opts.Clock().Sub(*j.progressAt.Load()) > redialAfter*(j.t.opts.Timing.SuspectAfter+j.t.Lateness())
 }
 
-// fromDetour handles a batch of the detour. It waits for the stub.
+// fromDetour handles a batch of the detour. It waits for the stub if the merger needs that.
 func (j *junction) fromDetour(ctx context.Context, ms []raft.Message, stub uint64) error {
 	if len(ms) != 1 || stub == 0 {
 		return errWrongStub
@@ -134,10 +134,14 @@ func (j *junction) fromDetour(ctx context.Context, ms []raft.Message, stub uint6
 func (j *junction) tryMerge(m raft.Message, stub uint64) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if stub > j.merger.Stubs() {
+	switch {
+	case stub <= j.merger.Stubs():
+		j.deliver(j.merger.Arrive(nil, stub, m))
+	case j.merger.ArriveEarly(stub, m):
+		j.deliver([]raft.Message{m})
+	default:
 		return false
 	}
-	j.deliver(j.merger.Arrive(nil, stub, m))
 	j.recordProgress()
 	return true
 }

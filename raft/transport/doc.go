@@ -65,8 +65,8 @@
 // # Large entries
 //
 // The entries of a group that has much in flight take a detour over their own connection. So they delay neither pings
-// nor other groups. The AppendEntries of each group keep their order, but other messages may overtake them, and the
-// handler gets additional heartbeats. Package raft/internal/detour has the rules.
+// nor other groups. The entries of each group keep their order, but they may overtake other messages or be overtaken, and
+// the handler gets additional heartbeats. Package raft/internal/detour has the rules.
 //
 // A detour opens for its first message, and ends with its main stream. Its queue drops new messages if it is full.
 // If it breaks, or if the receiver waits for it and gets no byte for four liveness timeouts, the main stream is opened anew.

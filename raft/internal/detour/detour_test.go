@@ -158,3 +158,57 @@ func TestAHeldHeartbeatAfterAGapIsDropped(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyAContinuationPassesItsStub(t *testing.T) {
+	var g Merger
+	first, second, third := entry(1, 8, 0, 1), entry(1, 9, 0, 1), entry(1, 10, 0, 1)
+	if g.ArriveEarly(1, first) {
+		t.Fatal("the first message has passed its stub")
+	}
+	g.Pass([]raft.Message{Stub(first)}, true)
+	g.Arrive(nil, 1, first)
+
+	laterTerm := second
+	laterTerm.Term++
+	for what, m := range map[string]raft.Message{
+		"an entry after a gap": third, "a repeated entry": first, "another group": entry(2, 9, 0, 1), "another term": laterTerm,
+		"a vote": {Group: 1, Term: 1, Body: &raft.RequestVote{}},
+	} {
+		if g.ArriveEarly(2, m) {
+			t.Fatalf("%s has passed its stub", what)
+		}
+	}
+	if g.ArriveEarly(3, second) {
+		t.Fatal("a message has skipped a number")
+	}
+	if !g.ArriveEarly(2, second) || !g.ArriveEarly(3, third) {
+		t.Fatal("a continuation waits for its stub")
+	}
+
+	other := entry(2, 1, 0, 1)
+	for i, m := range []raft.Message{second, third} {
+		got := g.Pass([]raft.Message{other, Stub(m)}, true)
+		if len(got) != 1 || got[0] != other || g.IsWaiting() || g.Stubs() != uint64(i+2) {
+			t.Fatalf("after the late stub %d, got %+v and the merger %+v, want only the other group's entry", i+2, got, g)
+		}
+	}
+	g.Pass([]raft.Message{Stub(other)}, true)
+	if !g.IsWaiting() || g.ArriveEarly(5, entry(1, 11, 0, 1)) {
+		t.Error("the next stub holds nothing back")
+	}
+}
+
+func TestAContinuationOfSmallEntriesPassesItsStub(t *testing.T) {
+	var g Merger
+	first, next := entry(1, 8, 0, 1), entry(1, 11, 0, 1)
+	g.Pass([]raft.Message{Stub(first)}, true)
+	g.Pass([]raft.Message{entry(1, 9, 0, 1)}, false)
+	g.Arrive(nil, 1, first)
+	if g.ArriveEarly(2, next) {
+		t.Fatal("entry 11 has passed entry 10")
+	}
+	g.Pass([]raft.Message{entry(1, 10, 0, 1), entry(2, 1, 0, 1)}, false)
+	if !g.ArriveEarly(2, next) {
+		t.Error("entry 11 waits for its stub, although entry 10 is delivered")
+	}
+}

@@ -8,9 +8,12 @@
 //	detour                                      A1 (number 1)
 //	delivered                   B1   a2   B2    A1   A2
 //
-// The AppendEntries of one group are delivered in their order, because a follower refuses entries after a gap. All other
+// The AppendEntries of one group wait for its earlier entries, because a follower refuses entries after a gap. All other
 // messages pass. For a message that has to wait, such as A2, the follower gets a heartbeat at once (a2). So a full link
 // causes no election, and the leader can confirm reads.
+//
+// The detour may also be ahead of the main stream. Its message then waits for the stub, unless it continues the delivered
+// entries of the group that last used the detour. In that case it is delivered at once, and may pass that group's heartbeats.
 //
 // Raft tolerates any order and any loss, so only speed depends on the order. The heartbeat is safe because it says
 // nothing that the same leader has not said in the same term.

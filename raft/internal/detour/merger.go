@@ -16,6 +16,27 @@ type Merger struct {
 	// held has the AppendEntries that wait, for each group in awaited. The first of each group is a stub.
 	held      map[raft.GroupID][]heldMessage
 	heldBytes int
+	// end is where the delivered entries end, in the group that last used the detour. It is zero if unknown.
+	end position
+	// early counts the messages that were delivered before their stubs. While it is not 0, awaited is empty.
+	early uint64
+}
+
+// position is an index in the log of one leader.
+type position struct {
+	group raft.GroupID
+	term  raft.Term
+	index raft.Index
+}
+
+// span returns the positions before and after the entries of a message. ok is false if it is no AppendEntries.
+func span(m *raft.Message) (start, end position, ok bool) {
+	a, ok := m.Body.(*raft.AppendEntries)
+	if !ok {
+		return position{}, position{}, false
+	}
+	last := a.PrevLogIndex + raft.Index(len(a.Entries))
+	return position{m.Group, m.Term, a.PrevLogIndex}, position{m.Group, m.Term, last}, true
 }
 
 type heldMessage struct {
@@ -47,10 +68,25 @@ func (g *Merger) IsWaiting() bool { return len(g.awaited) > 0 }
 // HeldBytes returns the memory of the messages that wait. The caller must limit it.
 func (g *Merger) HeldBytes() int { return g.heldBytes }
 
-// Pass takes a batch of the main stream, and returns what to deliver now. The result uses the memory of ms.
+// Pass takes a batch of the main stream, which must not be empty, and returns what to deliver now. The result uses the
+// memory of ms.
 func (g *Merger) Pass(ms []raft.Message, endsWithStub bool) []raft.Message {
+	ms = g.filter(ms, endsWithStub)
+	for i := range ms {
+		g.advance(&ms[i])
+	}
+	return ms
+}
+
+// filter holds back the messages of a batch that must wait, and returns the rest.
+func (g *Merger) filter(ms []raft.Message, endsWithStub bool) []raft.Message {
 	if !g.IsWaiting() && !endsWithStub {
 		return ms
+	}
+	if g.early > 0 {
+		g.early--
+		g.settled++
+		return ms[:len(ms)-1]
 	}
 	passing := ms[:0]
 	for i, m := range ms {
@@ -107,11 +143,36 @@ func (g *Merger) Arrive(dst []raft.Message, number uint64, m raft.Message) []raf
 		g.settled++
 		if g.settled == number {
 			dst = append(dst, m)
+			_, g.end, _ = span(&m)
 		}
 		dst = g.release(dst, g.awaited[0])
 		g.awaited = g.awaited[1:]
 	}
 	return dst
+}
+
+// ArriveEarly takes a message from the detour whose number exceeds Stubs. It returns true if the message continues the
+// delivered entries, and the caller must then deliver it. Otherwise earlier entries may still be on the main stream, so the
+// caller must wait for the stub, and call Arrive.
+//
+// A stub may queue behind the whole window of its group. If the entries waited for it, the follower would acknowledge
+// them all at once, and the link would be idle for a round trip after each window.
+func (g *Merger) ArriveEarly(number uint64, m raft.Message) bool {
+	if g.IsWaiting() || number != g.settled+g.early+1 || !g.advance(&m) {
+		return false
+	}
+	g.early++
+	return true
+}
+
+// advance moves the field end past a message if that begins there, and reports whether it does.
+func (g *Merger) advance(m *raft.Message) bool {
+	start, end, ok := span(m)
+	if !ok || start != g.end {
+		return false
+	}
+	g.end = end
+	return true
 }
 
 // release drops the first stub of a group, and appends the messages up to its next stub to dst.
@@ -123,6 +184,7 @@ func (g *Merger) release(dst []raft.Message, group raft.GroupID) []raft.Message 
 		// The next heartbeat reveals a gap too. Two refusals in a row could make the leader send its whole window twice.
 		if len(dst) == 0 || !held[end].isHeartbeatBeyond(&dst[len(dst)-1]) {
 			dst = append(dst, held[end].Message)
+			g.advance(&held[end].Message)
 		}
 		g.heldBytes -= held[end].bytes()
 	}
