@@ -190,19 +190,22 @@ func TestAVoteWaitsForARestartedReplica(t *testing.T) {
 		}
 	}
 	hasBegun := false
-	w.onMoveEntry = func(_ *node, group raft.GroupID, kind moveEntry) {
+	w.onMoveEntry = func(leader *node, group raft.GroupID, kind moveEntry) {
 		switch {
 		case kind == entryChunk && !slices.Contains(ballots, flotillav1.Ballot_KIND_DIGEST):
 			w.fail("Good Copies", "a page was copied after the restarted replica's ballots %v", ballots)
 		case kind == entryBeginExport && !hasBegun:
 			hasBegun = true
-			w.after(20*time.Millisecond, func() {
+			status, _ := leader.host.Status(group)
+			s.watch = func() {
 				// The replica restarts from a state after BeginExport, so it cannot vote on that entry.
-				restarted = s.follower(group).n
-				restarted.states.Flush()
-				restarted.crash()
-				restarted.restartIfDown()
-			})
+				if follower := s.follower(group); follower.Applied >= status.Commit {
+					restarted, s.watch = follower.n, nil
+					restarted.states.Flush()
+					restarted.crash()
+					restarted.restartIfDown()
+				}
+			}
 		}
 	}
 	s.finish()
