@@ -233,7 +233,7 @@ func moveMutants() []*mutant {
 			name:   "config-group-keeps-five-voters",
 			breaks: "the config group survives the loss of any zone if it could with three voters",
 			changes: in("shardctrler/internal/planner/plan_zones.go",
-				"else if survivesWithFewer &&", "else if false && survivesWithFewer &&"),
+				"if !survivesWithFewer ||", "if true || !survivesWithFewer ||"),
 			killers: by("./shardctrler/internal/planner", "TestTheConfigGroupSurvivesAnyZoneWithThreeVoters"),
 		},
 		{

@@ -58,7 +58,7 @@ func (p *planner) planRepair(g topology.Group, observed topology.ObservedGroup, 
 	if len(usable) == 0 || !p.mayVote(usable...) {
 		return
 	}
-	staying := p.votersThatStay(voters, kept, usable, missing)
+	staying := votersThatStay(&p.clusterView, voters, kept, usable, missing)
 	// A fourth voter can give its zone half of the votes, so it waits for a fifth that is in the queue.
 	grown, expectsMore := slices.Concat(staying, usable), len(later) > 0 || (addable > 0 && len(candidates) > 0)
 	weakensZone := len(grown) > len(voters) && !p.hasWeakZone(voters) && p.hasWeakZone(grown)
@@ -72,7 +72,7 @@ func (p *planner) planRepair(g topology.Group, observed topology.ObservedGroup, 
 
 // votersThatStay returns the healthy voters, and as many of the others as there are missing. Among equals, those stay whose
 // zones have the fewest other voters, counting the learners that are promoted.
-func (view *clusterView) votersThatStay(voters, kept, promoted []topology.ObservedMember, missing int) []topology.ObservedMember {
+func votersThatStay(view *clusterView, voters, kept, promoted []topology.ObservedMember, missing int) []topology.ObservedMember {
 	staying := slices.Clone(kept)
 	unhealthy := slices.DeleteFunc(slices.Clone(voters), func(m topology.ObservedMember) bool { return slices.Contains(kept, m) })
 	for range min(len(unhealthy), missing) {

@@ -151,7 +151,7 @@ func (p *planner) planGroupReplicas(g topology.Group) {
 	case p.followPlacement(set):
 	case missingVoters > 0 && learnersThatFit(p.state, len(voters)) == 0:
 		p.noteRepair(g.ID)
-		p.replaceVoters(g, observed, p.votersThatStay(voters, kept, nil /* promoted */, missingVoters), nil, "the group needs room for a learner")
+		p.replaceVoters(g, observed, votersThatStay(&p.clusterView, voters, kept, nil /* promoted */, missingVoters), nil, "the group needs room for a learner")
 	case missingVoters > 0 && p.isBeingEmptied(g, observed):
 	case missingVoters > 0:
 		if isQueuedRepair(&p.clusterView, g, voters, kept) {
