@@ -35,6 +35,9 @@ const (
 	leadsTolerance = 1.2
 	// fewNodes is the most nodes at which one group for each is enough in any zones; see perNodeMin.
 	fewNodes = 6
+	// fewZones is the most zones in which a group may need a replica each. It is not the setting replicas, because
+	// changing that would then add groups, which is dear to take back.
+	fewZones = 5
 	// A cluster has a surplus if it has more than surplusFactor times the groups that it needs.
 	surplusFactor = 4
 	// Surplus groups make requests dearer, but idle ones cost nearly nothing, and merging them copies most of the data. So
@@ -56,8 +59,8 @@ type demand struct {
 	initial int
 	// downNodes and drainedNodes count the nodes that may return, which the field nodes does not include.
 	downNodes, drainedNodes int
-	// isZoned is true if all nodes have zones, there are several, and every group needs a replica in each. hasEqualZones is
-	// true if each has as many nodes as the others.
+	// isZoned is true if all nodes have zones, and there are from two to fewZones. hasEqualZones is true if each has as
+	// many nodes as the others.
 	isZoned, hasEqualZones bool
 	// isBusy is true if requests take at least mergeUtilization of the cores.
 	isBusy bool
@@ -80,7 +83,7 @@ func (view *clusterView) demand() demand {
 		}
 		zones[n.Zone]++
 	}
-	d.isZoned = zones[""] == 0 && len(zones) > 1 && len(zones) <= int(s.Policy.Replicas)
+	d.isZoned = zones[""] == 0 && len(zones) > 1 && len(zones) <= fewZones
 	d.hasEqualZones = len(slices.Compact(slices.Collect(maps.Values(zones)))) == 1
 	work := int64(0)
 	for _, g := range s.DataGroups() {
