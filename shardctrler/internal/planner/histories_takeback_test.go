@@ -17,7 +17,7 @@ func TestTakingBackInAnyWorld(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			w := drawWorld(t.Fatalf, seed)
 			w.finish()
-			if p := newPlanner(w.state, w.observe()); w.state.Policy.AutoGroups && p.demand().needsGroupPerShard(len(w.state.ServingGroups())) && len(w.state.ServingGroups()) < len(w.state.Shards) {
+			if p := newPlanner(w.state, w.observe()); w.state.Policy.AutoGroups && p.demand().outgrowsShards() && len(w.state.ServingGroups()) < len(w.state.Shards) {
 				return // Each shard gets its own group as soon as the disks have room, whichever order follows.
 			}
 			w.rng = rand.New(rand.NewPCG(seed, 4))
