@@ -33,7 +33,7 @@ type outgoing struct {
 func (p *pipe) publish(m outgoing) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.replies.push(m.slot)
+	p.enqueue(m.slot)
 	m.slot.missingOps++
 	m.slot.pending = true
 	if p.order.Ops() == 0 {

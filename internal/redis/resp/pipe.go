@@ -200,11 +200,18 @@ func (p *pipe) push(s *slot, part *pipeline.Part) {
 		s.weight += s.valueBytes
 		p.replies.hold(s.valueBytes)
 	}
-	p.replies.push(s)
+	p.enqueue(s)
 	if part != nil {
 		p.pushPart(s, part)
 	}
 	p.replies.partDone(s)
+}
+
+// enqueue puts a command's slot into the ring, and records its arrival. PUBLISH does that while its handler still runs.
+// From then on shouldLinger reads the arrival, so it is written here, with p.mu held.
+func (p *pipe) enqueue(s *slot) {
+	s.call.arrivedAt = p.arrival.Start()
+	p.replies.push(s)
 }
 
 func (p *pipe) pushPart(s *slot, part *pipeline.Part) {
@@ -243,7 +250,7 @@ func (p *pipe) awaitOrder(part *pipeline.Part) bool {
 func (p *pipe) pushTransaction(s *slot, r *pipeline.Request, shards []shardmap.ShardID, wakeup, roams string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.replies.push(s)
+	p.enqueue(s)
 	defer p.replies.partDone(s)
 	if !p.awaitOrder(&pipeline.Part{Shard: shards[0], OtherShards: shards[1:], Roams: roams}) {
 		s.fail(errGivenUp)

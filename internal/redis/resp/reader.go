@@ -235,7 +235,6 @@ func (c *conn) run(args [][]byte) bool {
 	args = j.args
 	s.resp3 = c.session.resp3
 	s.call.cmd = j.cmd
-	s.call.arrivedAt = c.pipe.arrival.Start()
 	s.call.argCount = int32(len(args))
 	s.call.database = uint8(c.session.database)
 	if len(args) > 1 {
