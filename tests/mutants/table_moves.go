@@ -230,6 +230,12 @@ func moveMutants() []*mutant {
 			killers: by(planner, "TestConfigGroupGrowsLearnersFirst"),
 		},
 		{
+			name:    "extra-shards-passed-around",
+			breaks:  "balancing by size and moves of replicas come to an end",
+			changes: in("shardctrler/internal/planner/plan_bytes.go", "isWhole && len(view.state.Shards) >= 2*len(groups)", "isWhole"),
+			killers: by(planner, "TestBalancingEndsIfFewGroupsHaveTwoShards"),
+		},
+		{
 			name:   "config-group-keeps-five-voters",
 			breaks: "the config group survives the loss of any zone if it could with three voters",
 			changes: in("shardctrler/internal/planner/plan_zones.go",

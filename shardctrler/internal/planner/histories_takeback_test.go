@@ -14,18 +14,29 @@ import (
 // In a cluster of any shape, an order that is taken back at any step costs little more than undoing what was done.
 func TestTakingBackInAnyWorld(t *testing.T) {
 	for seed := *firstHistoryFlag; seed < *firstHistoryFlag+*historiesFlag; seed++ {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			w := drawWorld(t.Fatalf, seed)
-			w.finish()
-			if p := newPlanner(w.state, w.observe()); w.state.Policy.AutoGroups && p.demand().outgrowsShards() && len(w.state.ServingGroups()) < len(w.state.Shards) {
-				return // Each shard gets its own group as soon as the disks have room, whichever order follows.
-			}
-			w.rng = rand.New(rand.NewPCG(seed, 4))
-			// Copies must take much longer than operations, or most would end before the planner can stop them.
-			w.copies.stepsMin = 12
-			w.checkTakeBack()
-		})
+		playTakeBack(t, seed)
 	}
+}
+
+// These worlds have 13 to 15 groups for 16 shards, so that balancing can only choose which groups have two.
+func TestBalancingEndsIfFewGroupsHaveTwoShards(t *testing.T) {
+	for _, seed := range []uint64{1366, 1677, 1930} {
+		playTakeBack(t, seed)
+	}
+}
+
+func playTakeBack(t *testing.T, seed uint64) {
+	t.Run(fmt.Sprint(seed), func(t *testing.T) {
+		w := drawWorld(t.Fatalf, seed)
+		w.finish()
+		if p := newPlanner(w.state, w.observe()); w.state.Policy.AutoGroups && p.demand().needsGroupPerShard() && len(w.state.ServingGroups()) < len(w.state.Shards) {
+			return // Each shard gets its own group as soon as the disks have room, whichever order follows.
+		}
+		w.rng = rand.New(rand.NewPCG(seed, 4))
+		// Copies must take much longer than operations, or most would end before the planner can stop them.
+		w.copies.stepsMin = 12
+		w.checkTakeBack()
+	})
 }
 
 func (w *wideWorld) checkTakeBack() {

@@ -149,7 +149,10 @@ func (view *clusterView) gauges(groups []raft.GroupID) (nodes, all []gauge) {
 		band += shareTolerance
 		// While a node is down or on probation, other nodes have its replicas and leaderships. That may last only
 		// minutes, so it must not change the sizes of groups.
-		if view.demand().downNodes == 0 && !slices.ContainsFunc(view.state.Failures, topology.FailureRecord.OnProbation) {
+		isWhole := view.demand().downNodes == 0 && !slices.ContainsFunc(view.state.Failures, topology.FailureRecord.OnProbation)
+		// If a shard doubles a group, moving it only takes an excess from some nodes to others. Moves of replicas would
+		// bring the excess back, without end.
+		if isWhole && len(view.state.Shards) >= 2*len(groups) {
 			nodes = view.nodeGauges(groups)
 		}
 	}

@@ -145,10 +145,8 @@ func (d demand) wantedGroups(current int) (want int, isLacking bool) {
 	isEnough := float64(current)*groupsTolerance >= d.neededGroups()
 	// Equal zones get two groups for each node only when groups are added anyway, which spares the next node that wave.
 	isTooCoarse := current < d.perNodeMin()*d.nodes && !d.hasEqualZones
-	counted := topology.Choose(d.hasGroupPerShard(current), d.shards, current)
-	isSurplus := float64(counted) > surplusFactor*max(float64(best), d.neededGroups()) && (d.isBusy || d.bytes < mergeBytesMax)
 	switch {
-	case d.needsGroupPerShard(current) && !isSurplus:
+	case d.needsGroupPerShard():
 		return d.shards, current < d.shards
 	case current == d.initial && isEnough && current >= d.nodes:
 		return current, false
@@ -156,7 +154,7 @@ func (d demand) wantedGroups(current int) (want int, isLacking bool) {
 		return best, true
 	case d.downNodes+d.drainedNodes > 0:
 		return current, false
-	case isSurplus:
+	case float64(current) > surplusFactor*max(float64(best), d.neededGroups()) && (d.isBusy || d.bytes < mergeBytesMax):
 		return best, false
 	case d.hasGroupPerShard(current), math.Ceil(perNode) <= leadsTolerance*perNode && math.Floor(perNode)*leadsTolerance >= perNode:
 		return current, false
@@ -199,7 +197,7 @@ func (p *planner) regroup() bool {
 		return false
 	case !isLacking:
 		return false
-	case d.needsGroupPerShard(current) && p.separateShards(d):
+	case d.needsGroupPerShard() && p.separateShards(d):
 		return true
 	}
 	// If the shards cannot be separated yet, they share as many groups as they can.

@@ -13,14 +13,10 @@ import (
 // have only two or three shards, and the groups could not be made equally large. Design decision 37 in docs/decisions
 // has the reasons.
 
-// outgrowsShards reports whether the cluster needs more groups than half its shards.
-func (d demand) outgrowsShards() bool { return 2*d.neededGroups() > float64(d.shards) }
-
-// needsGroupPerShard reports whether each shard should get its own group. That is also so if only a few of the current
-// groups have two shards, because balancing could pass those around without end.
-func (d demand) needsGroupPerShard(current int) bool {
-	isNearlySeparate := d.hasGroupPerShard(current) && current < d.shards
-	return d.shards <= topology.GroupsMax/2 && (d.outgrowsShards() || isNearlySeparate)
+// needsGroupPerShard reports whether the number of groups that the cluster needs exceeds half the number of shards, so
+// that each shard should have its own group.
+func (d demand) needsGroupPerShard() bool {
+	return d.shards <= topology.GroupsMax/2 && 2*d.neededGroups() > float64(d.shards)
 }
 
 // hasGroupPerShard reports whether the shards have their own groups. Merging these would move most shards again, so only
