@@ -134,7 +134,7 @@ func (d demand) perNodeMin() int { return topology.Choose(d.isZoned && d.nodes >
 func (d demand) groupsNear(groups float64) int {
 	nodes := float64(d.nodes)
 	perNode := max(d.perNodeMin(), int(math.Round(groups/nodes)), int(math.Ceil(d.neededGroups()/groupsTolerance/nodes)))
-	perNodeMax := max(1, d.shards/shardsPerGroup/(d.nodes+d.downNodes))
+	perNodeMax := max(1, d.shards/shardsPerGroup/(d.nodes+d.downNodes+d.drainedNodes))
 	return min(min(perNode, perNodeMax)*d.nodes, d.shards, topology.GroupsMax/2)
 }
 
@@ -159,7 +159,11 @@ func (d demand) wantedGroups(current int) (want int, isLacking bool) {
 	case d.hasGroupPerShard(current), math.Ceil(perNode) <= leadsTolerance*perNode && math.Floor(perNode)*leadsTolerance >= perNode:
 		return current, false
 	}
-	return d.groupsNear(float64(current)), false
+	if near := d.groupsNear(float64(current)); 2*(current-near) <= d.nodes {
+		return near, false
+	}
+	// The shards are too few for the nearest multiple. A lower one is not worth merging that many groups.
+	return current, false
 }
 
 // mayRegroup reports whether the planner may choose the number of groups now. Release 0.8.0 wants other numbers, so below
@@ -205,7 +209,7 @@ func (p *planner) regroup() bool {
 }
 
 // balanceGroups changes the number of groups if nodes cannot lead equally many, or if there is a surplus. It waits until
-// everything else is done, and until no node has come or gone for a while, so that replacing a node changes no group.
+// everything else is done, and until no node has come or gone for a while, so that a node can be removed before its successor joins.
 func (p *planner) balanceGroups() {
 	if !p.mayRegroup() || !p.mayBalanceShards() {
 		return

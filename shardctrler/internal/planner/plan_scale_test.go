@@ -96,6 +96,8 @@ func TestTheNumberOfGroups(t *testing.T) {
 		{"a zone is away", demand{nodes: 26, cores: 52, downNodes: 14, isZoned: true}, 80, 80, false},
 		{"nodes join while one is down", demand{nodes: 26, cores: 52, downNodes: 1}, 12, 26, true},
 		{"one of 129 nodes restarts", demand{nodes: 128, cores: 256, downNodes: 1, isZoned: true}, 129, 129, false},
+		{"one of 129 nodes is drained", demand{nodes: 128, cores: 256, drainedNodes: 1, isZoned: true}, 129, 129, false},
+		{"a node joins 128", demand{nodes: 129, cores: 258, isZoned: true}, 256, 256, false},
 		{"few shards", demand{nodes: 200, cores: 3200}, 4, 200, true},
 		{"more nodes than shards", demand{nodes: 2000, cores: 4000}, 200, 1024, true},
 	} {

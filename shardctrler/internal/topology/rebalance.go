@@ -64,7 +64,8 @@ func (d *draft) commitRebalance(o Operation, b Rebalance) error {
 	return nil
 }
 
-// keptGroups returns the groups whose removal the operation ends, sorted.
+// keptGroups returns the groups whose removal the operation ends, sorted. Only the planner of release 0.8.0 plans that,
+// but its entries must still apply.
 func (b Rebalance) keptGroups(s *State) (groups []raft.GroupID) {
 	if !s.Has(protocol.Level8) || !s.Policy.AutoGroups {
 		return nil
