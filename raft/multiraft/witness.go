@@ -39,7 +39,7 @@ func (s *snapshotSender) offer(req *sendRequest) (raft.Index, error) {
 		case repair.Refuse, repair.Wait:
 			return 0, errWithheld
 		case repair.CompareNext:
-			comparison := req.compare(s.ctx, plan.Keys)
+			comparison := req.compare(s.ctx, plan)
 			action = repair.Wait
 			r.worker.run(func() { action = offer.Compared(h.now(), comparison) })
 			continue
@@ -63,13 +63,16 @@ func (s *snapshotSender) offer(req *sendRequest) (raft.Index, error) {
 	return 0, errWithheld
 }
 
-// compare compares the replicas in the first part of a range.
-func (req *sendRequest) compare(ctx context.Context, keys statestore.KeyRange) (basis repair.Comparison) {
-	r := req.r
+// compare compares the replicas in the first part of a plan's range.
+func (req *sendRequest) compare(ctx context.Context, plan repair.Plan) (basis repair.Comparison) {
+	r, grace := req.r, repair.WitnessGrace
+	if plan.AwaitsAll {
+		grace = checkpointWait
+	}
 	defer r.worker.h.snapshotSender.noteComparing(*req)()
 	r.paceCheck(ctx, req.isPaced(), func(isPaced bool) (bytes int64) {
 		var c Comparison
-		c, basis = r.compare(ctx, keys, repair.WitnessGrace, 0 /* trust no node */, isPaced)
+		c, basis = r.compare(ctx, plan.Keys, grace, 0 /* trust no node */, isPaced)
 		return c.Bytes
 	})
 	return basis

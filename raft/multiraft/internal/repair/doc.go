@@ -32,7 +32,8 @@
 //
 // # What it refuses
 //
-//   - No record is copied while a replica that was asked contradicts it. Without a witness, all replicas are asked.
+//   - No record is copied while a replica that was asked contradicts it. Without a witness, all replicas are asked,
+//     unless the group needs the receiver to commit.
 //   - No snapshot counts as confirmed, unless a witness has read the very records that were sent, at their index.
 //   - No replica counts as wrong, unless a majority of the voters or an operator says so.
 //   - A copy and its source do not outvote a third replica, unless the copy was confirmed.

@@ -31,6 +31,9 @@ const (
 	witnessTries = 3
 	// attemptGapMax is how long a lack of witnesses is assumed to last while no attempt runs.
 	attemptGapMax = 5 * time.Minute
+	// comparisonReuse extends that time by a multiple of what the comparisons took. Otherwise those of large groups would
+	// expire while the groups wait for each other.
+	comparisonReuse = 10
 	// WitnessGrace is how long a comparison waits for slow replicas after a majority has agreed.
 	WitnessGrace = 50 * time.Millisecond
 	// offerPause is the pause between two attempts to send a snapshot to a follower.
@@ -44,6 +47,8 @@ type Plan struct {
 	Action Action
 	// Keys is the range to compare, if the action is CompareNext.
 	Keys statestore.KeyRange
+	// AwaitsAll is true if that comparison must wait for slow replicas for longer than WitnessGrace.
+	AwaitsAll bool
 	// Witnesses lists the replicas that check the snapshot while it is sent. They must confirm all of it if the action is
 	// Copy. Otherwise they check what they can. Without any, the snapshot needs no checkpoint.
 	Witnesses []raft.Member
@@ -79,6 +84,8 @@ type Offer struct {
 	toCompare *statestore.KeyRange
 	// comparesAll is true once toCompare has been set to all keys.
 	comparesAll bool
+	// comparingTime is how long all comparisons of this offer have taken.
+	comparingTime time.Duration
 	// knowsDispute is true once toCompare has been set to Offers.disputed, since the latest dispute.
 	knowsDispute bool
 	// objection is from the last comparison, if that has found the leader's state unfit for a snapshot.
@@ -117,7 +124,7 @@ func (all *Offers) Next(now time.Time, group Group, follower raft.Member) (*Offe
 		return nil, Plan{Action: Refuse}
 	}
 	o := all.byFollower[follower.Replica]
-	if o == nil || (o.hasGivenUp && now.Sub(o.steppedAt) > attemptGapMax) {
+	if o == nil || (o.hasGivenUp && now.Sub(o.steppedAt) > attemptGapMax+comparisonReuse*o.comparingTime) {
 		if all.byFollower == nil {
 			all.byFollower = make(map[raft.ReplicaID]*Offer)
 		}
@@ -212,7 +219,8 @@ func (o *Offer) plan() Plan {
 		}
 	}
 	if o.toCompare != nil {
-		return Plan{Action: CompareNext, Keys: *o.toCompare}
+		// A wrong witness that lags would miss each comparison, and then stop the next transfer too.
+		return Plan{Action: CompareNext, Keys: *o.toCompare, AwaitsAll: o.mismatches > 1 && !o.comparesAll}
 	}
 	o.hasMarked = true
 	if o.lacksCheckpoint {
@@ -311,6 +319,7 @@ func (o *Offer) waitsForAbsent(since time.Time) bool {
 // Compared takes the comparison that a plan has asked for. It returns CompareNext if Offers.Next should be asked again at
 // once. Otherwise the attempt ends.
 func (o *Offer) Compared(now time.Time, c Comparison) Action {
+	o.comparingTime += now.Sub(o.steppedAt)
 	o.steppedAt = now
 	o.objection = nil
 	e := c.evidence(o.follower)

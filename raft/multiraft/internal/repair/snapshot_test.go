@@ -210,6 +210,34 @@ func TestWitnessesAreAskedAgainAfterALongBreak(t *testing.T) {
 	})
 }
 
+func TestALongComparisonIsKeptThroughALongerBreak(t *testing.T) {
+	members := []member{right.marked(), right, halted}
+	afterBreak := func(length time.Duration) string {
+		o, group := new(offerTo), groupOf(members...)
+		o.next(0, group)
+		o.offer.Compared(start.Add(time.Hour), compare(members...))
+		o.next(time.Hour, group)
+		return o.next(time.Hour+length, group)
+	}
+	checkRows(t, []row{
+		{"ten times as long", afterBreak(10 * time.Hour), "unconfirmed"},
+		{"eleven times", afterBreak(11 * time.Hour), "comparing -"},
+	})
+}
+
+func TestRepeatedMismatchesAreComparedWithSlowReplicasToo(t *testing.T) {
+	members := []member{right, right, lagging, behind.learner()}
+	o, group := new(offerTo), groupOf(members...)
+	for _, want := range []bool{false, true} {
+		o.next(0, group)
+		o.offer.Ended(start, &MismatchError{Keys: span("c", "m")})
+		if _, plan := o.Next(start, group, memberAt(3)); plan.Action != CompareNext || plan.AwaitsAll != want {
+			t.Errorf("after %d mismatches, the plan is %+v; want a comparison with AwaitsAll %v", o.offer.mismatches, plan, want)
+		}
+		o.compared("", members...)
+	}
+}
+
 func TestWitnessesAreAskedAgainOnceTheLeadersMarkIsCleared(t *testing.T) {
 	members := []member{right.marked(), right, halted}
 	o := new(offerTo)
