@@ -41,6 +41,11 @@ func TestAWriteNeverGetsAnEarlierMomentThanItsClientSent(t *testing.T) {
 		if _, _, commands := write(30 * time.Second); commands != 1 {
 			t.Errorf("got %d commands for a moment that the group had already reached, want 1", commands)
 		}
+		b.host.clockSkew.Store(time.Hour.Milliseconds())
+		b.host.withLock(func() { b.host.clockStepBack = time.Hour })
+		if clientMoment, groupMoment, _ := write(2 * time.Minute); groupMoment < clientMoment {
+			t.Errorf("after the clock has stepped back, got moment %d, want at least the client's moment %d", groupMoment, clientMoment)
+		}
 		var moment int64
 		w := b.server.WatchDirectly(&flotillav1.WatchRequest{Group: uint64(testGroup), Shards: []*flotillav1.WatchFrom{{Start: flotillav1.WatchFrom_STATE}}},
 			func(r *flotillav1.WatchResponse) error { moment = max(moment, r.GetMoment()); return nil })

@@ -33,7 +33,7 @@ func (c *call) recordClearOps(q *flotillav1.Request) {
 			recorder.Record(clears.Clear{Source: c.sourceOf(clears.StoredRange(op.Prefix, op.Start, op.End)), ID: op.BeganMs, Before: before})
 			moment = before + 1
 		}
-		g.proposeMoment(moment)
+		g.raiseMoment(moment)
 	}
 }
 
@@ -76,7 +76,7 @@ func (c *call) recordCleared(cleared []clears.Source) {
 	c.hasRecordedClears = true
 	before := recorder.TimeBefore(max(g.machine.moment.Load(), s.latestMoment.Load()), 0 /* began */)
 	s.recordMoment(before + 1) // The program may commit in other groups.
-	g.proposeMoment(before + 1)
+	g.raiseMoment(before + 1)
 	for _, source := range cleared {
 		if c.origin.isClient() {
 			source = c.sourceOf(source.Range)

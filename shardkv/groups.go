@@ -12,7 +12,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
@@ -52,11 +51,6 @@ type group struct {
 	// isBusy is true if the leader had waiting requests or open transactions after its last step. throttlesShard
 	// is true if it was slowing down the requests for a moving shard. Both can be read without mu.
 	isBusy, throttlesShard atomic.Bool
-
-	// momentMu is held while a moment is proposed; see raiseMoment.
-	momentMu sync.Mutex
-	// proposedMoment is the latest proposed moment, or 0 if that proposal has failed.
-	proposedMoment atomic.Int64
 }
 
 // host returns the server's host, which must have been attached.
@@ -160,40 +154,17 @@ func (g *group) clampMoment(moment int64) int64 {
 	return min(moment, max(clientMomentMax, g.machine.moment.Load()+1))
 }
 
-// raiseMoment raises the group's moment to the given moment, which a client got from another group. It is called before
-// the client's write enters the log. So a backup that includes the write also includes
-// everything that the client had seen. An entry is needed only if the clocks of the two
-// groups differ.
-func (g *group) raiseMoment(moment int64) {
-	if moment > g.machine.moment.Load() && moment > g.host().GroupClock(g.id) {
-		g.proposeMoment(moment)
-	}
-}
-
-// proposeMoment is raiseMoment without trust in the group's clock, which may step back a little before the next entry.
-func (g *group) proposeMoment(moment int64) {
-	if moment <= g.machine.moment.Load() {
-		return
-	}
-	// Hold the lock while proposing, so that a write that finds the moment already proposed
-	// comes later in the log.
-	g.momentMu.Lock()
-	defer g.momentMu.Unlock()
-	if moment <= g.proposedMoment.Load() {
-		return
-	}
-	g.proposedMoment.Store(moment)
-	g.host().ProposeUrgent(g.id, machine.EncodeCommand(machine.TimeOnly{Moment: moment}), func(r multiraft.Result) {
-		if r.Err != nil {
-			g.proposedMoment.Store(0)
-		}
-	})
-}
+// raiseMoment makes the group's next entries get at least the given moment, which a client got from another group. It is
+// called before the client's write is proposed. So a backup that includes the write also includes everything that the
+// client had seen.
+func (g *group) raiseMoment(moment int64) { storeMax(&g.machine.requiredMoment, moment) }
 
 // recordMoment keeps the latest moment that clients and other groups have sent to this server.
-func (s *Server) recordMoment(moment int64) {
-	for latest := s.latestMoment.Load(); moment > latest && !s.latestMoment.CompareAndSwap(latest, moment); {
-		latest = s.latestMoment.Load()
+func (s *Server) recordMoment(moment int64) { storeMax(&s.latestMoment, moment) }
+
+func storeMax(highest *atomic.Int64, value int64) {
+	for old := highest.Load(); value > old && !highest.CompareAndSwap(old, value); {
+		old = highest.Load()
 	}
 }
 

@@ -44,6 +44,8 @@ type fakeHost struct {
 	readIndexCalls []multiraft.ReadOptions
 	// clockSkew is how far the clock is ahead, in milliseconds.
 	clockSkew atomic.Int64
+	// clockStepBack is how far the clock steps back just before each entry gets its timestamp.
+	clockStepBack time.Duration
 }
 
 const selfNode raft.NodeID = 4
@@ -70,8 +72,15 @@ func (h *fakeHost) commit(encoded []byte) (_ multiraft.Result, answered bool) {
 	if h.err != nil || h.stalled {
 		return multiraft.Result{Err: h.err}, !h.stalled
 	}
+	h.clockSkew.Add(-h.clockStepBack.Milliseconds())
+	stamp := h.GroupClock(0)
+	if preface := h.replica.machine.Preface(stamp); preface != nil {
+		first, _ := machine.DecodeCommand(preface, nil)
+		h.entryCount++
+		h.replica.apply(stamp, first)
+	}
 	h.entryCount++
-	return multiraft.Result{Value: h.replica.apply(h.GroupClock(0), c)[0], Index: h.replica.index, Term: 1}, true
+	return multiraft.Result{Value: h.replica.apply(stamp, c)[0], Index: h.replica.index, Term: 1}, true
 }
 
 func (h *fakeHost) ReadIndex(_ raft.GroupID, options multiraft.ReadOptions, done func(raft.Index, error)) {

@@ -84,10 +84,12 @@ func (r *replica) propose() {
 			return
 		}
 		n := nextEntryCount(r.queuedProposals, r.worker.h.opts.Limits.EntryBytes)
-		index, term, err := r.core.Propose(encodeCommands(stamp, r.queuedProposals[:n]))
+		proposals := r.withPreface(stamp, r.queuedProposals[:n:n])
+		index, term, err := r.core.Propose(encodeCommands(stamp, proposals))
 		switch {
 		case err == nil:
-			r.awaitEntry(index, term, n)
+			r.dequeue(n)
+			r.awaitEntry(index, term, proposals)
 		case errors.Is(err, raft.ErrUncommittedFull), errors.Is(err, raft.ErrTransferring):
 			return
 		case errors.Is(err, raft.ErrNotLeader):
@@ -113,20 +115,32 @@ func nextEntryCount(queued []proposal, bytesMax int) int {
 	return n
 }
 
-// awaitEntry makes the first n queued proposals wait for the entry with this index and term.
-func (r *replica) awaitEntry(index raft.Index, term raft.Term, n int) {
-	proposals := r.queuedProposals[:n:n]
-	for i := range proposals {
-		// The entry holds a copy of the command.
-		proposals[i].command = nil
+// withPreface returns the proposals of an entry, after the preface of the state machine if it has one.
+func (r *replica) withPreface(stamp int64, proposals []proposal) []proposal {
+	if m, ok := r.machine.(Prefacer); ok {
+		if command := m.Preface(stamp); command != nil {
+			return append([]proposal{{r: r, command: command, done: func(Result) {}}}, proposals...)
+		}
 	}
+	return proposals
+}
+
+func (r *replica) dequeue(n int) {
 	r.queuedProposals = r.queuedProposals[n:]
 	if len(r.queuedProposals) == 0 {
 		r.queuedProposals = nil
 	}
+}
+
+// awaitEntry makes proposals wait for the entry with this index and term.
+func (r *replica) awaitEntry(index raft.Index, term raft.Term, proposals []proposal) {
+	for i := range proposals {
+		// The entry holds a copy of the command.
+		proposals[i].command = nil
+	}
 	r.outcomes.add(index, term, proposals, r.worker.now)
 	r.worker.h.stats.entriesProposed.Add(1)
-	r.worker.h.stats.commandsProposed.Add(uint64(n))
+	r.worker.h.stats.commandsProposed.Add(uint64(len(proposals)))
 }
 
 // refuseQueued answers all queued proposals with err. None of them is in the log.

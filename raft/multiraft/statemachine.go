@@ -36,6 +36,14 @@ type DamageObserver interface {
 	SetDamage(raft.Damage)
 }
 
+// Prefacer may be implemented by a StateMachine whose commands must not run before a certain time. It cannot ensure that
+// with Host.GroupClock, because that clock may step back before the entry gets its timestamp.
+type Prefacer interface {
+	// Preface is called at the leader for each new entry. It returns a small command that the entry gets before all
+	// others, or nil. It may run at the same time as the other methods, and must not block.
+	Preface(stamp int64) (command []byte)
+}
+
 // Applied is a command entry as it is passed to StateMachine.Apply.
 type Applied struct {
 	Index raft.Index

@@ -398,6 +398,28 @@ func TestStampsFollowTheLowerMedian(t *testing.T) {
 	}
 }
 
+func TestAPrefaceComesFirstAndKnowsTheStamp(t *testing.T) {
+	w := newWorld(t, 3, nil)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
+	w.mustPropose(2, "x")
+	leader, prefaceStamp := w.nodes[w.leader(2)], int64(0)
+	leader.machines[2].preface = func(stamp int64) []byte {
+		prefaceStamp = stamp
+		return []byte("preface")
+	}
+	var results []any
+	for range 2 {
+		leader.host.Propose(2, []byte("y"), func(r Result) { results = append(results, r.Value) })
+	}
+	w.until("the commands are carried out", func() bool { return len(results) == 2 })
+	if results[0] != uint64(3) || results[1] != uint64(4) {
+		t.Errorf("the commands have the numbers %v, want 3 and 4 after one preface", results)
+	}
+	if stamp := leader.machines[2].lastStamp; stamp != prefaceStamp {
+		t.Errorf("the entry has the stamp %d, but its preface was made for %d", stamp, prefaceStamp)
+	}
+}
+
 // A leader that knows too few clocks, for example just after a start or a partition, proposes nothing until it knows
 // enough of them.
 func TestNothingIsStampedByTooFewClocks(t *testing.T) {

@@ -36,6 +36,15 @@ type tally struct {
 	beforeApply func()
 	// onRestored, if set, is called after the state was restored.
 	onRestored func()
+	// preface, if set, implements Prefacer.
+	preface func(stamp int64) []byte
+}
+
+func (m *tally) Preface(stamp int64) []byte {
+	if m.preface == nil {
+		return nil
+	}
+	return m.preface(stamp)
 }
 
 func (m *tally) Apply(b *statestore.Batch, e Applied, results []any) error {

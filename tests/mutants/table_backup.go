@@ -42,6 +42,12 @@ func backupMutants() []*mutant {
 			killers: by("./shardkv", "TestAWriteNeverGetsAnEarlierMomentThanItsClientSent"),
 		},
 		{
+			name:    "entry-without-its-preface",
+			breaks:  "a write gets its client's moment even if the clock steps back",
+			changes: in("raft/multiraft/proposals.go", "command := m.Preface(stamp); command != nil", "command := m.Preface(stamp); command != nil && false"),
+			killers: by("./raft/multiraft", "TestAPrefaceComesFirstAndKnowsTheStamp"),
+		},
+		{
 			name:    "faulty-client-clock-prevents-backups",
 			breaks:  "a client cannot prevent future backups by reporting a wrong hybrid logical clock",
 			changes: in("shardkv/groups.go", "max(clientMomentMax,", "max(cutMax,"),

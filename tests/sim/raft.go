@@ -442,6 +442,14 @@ func (m watchedMachine) SetDamage(d raft.Damage) {
 	}
 }
 
+// Preface implements multiraft.Prefacer.
+func (m watchedMachine) Preface(stamp int64) []byte {
+	if prefacer, ok := m.StateMachine.(multiraft.Prefacer); ok {
+		return prefacer.Preface(stamp)
+	}
+	return nil
+}
+
 // stampAheadMax is how far a correct clock may get ahead during a run. Clocks run up to 30% too fast.
 const stampAheadMax = time.Minute
 
