@@ -46,6 +46,8 @@ var optionEntries = map[string]optionEntry{
 	"Follower": {client.Follower(), nil, "follower:true"},
 	"Stale":    {client.Stale(1234 * time.Millisecond), client.Stale(time.Hour), "staleness_ms:1234"},
 
+	"NoSnapshot": {client.NoSnapshot(), nil, ""},
+
 	"Prefix":   {client.Prefix("k1"), client.Prefix("k2"), ""},
 	"Range":    {client.Range("k1", "k3"), client.Range("k1", "k4"), ""},
 	"Limit":    {client.Limit(3), client.Limit(4), ""},
@@ -89,6 +91,12 @@ const (
 
 // exceptions lists the calls with an option that does not take effect.
 var exceptions = map[string]outcome{
+	// The test's MultiGet has one key. TestMultiGetReadsOneMoment in tests/virtual has several.
+	"Client.MultiGet NoSnapshot": isIgnored, "Client.Get NoSnapshot": isIgnored, "Client.Hash NoSnapshot": isIgnored,
+	"Client.List NoSnapshot": isIgnored, "Client.Set NoSnapshot": isIgnored, "Client.SortedSet NoSnapshot": isIgnored,
+	"Client.Stream NoSnapshot": isIgnored, "Client.Scan NoSnapshot": isIgnored, "Client.Count NoSnapshot": isIgnored,
+	"Client.Clear NoSnapshot": isIgnored,
+
 	"Client.Count Limit": warns, "Client.Count KeysOnly": isIgnored, "Client.Count Reverse": isIgnored,
 
 	"Client.Clear Limit": isRefused, "Client.Clear KeysOnly": warns, "Client.Clear Reverse": isRefused, "Client.Clear After": isRefused,
@@ -303,6 +311,7 @@ var mistakeEntries = []mistakeEntry{
 	{"TxSortedSet.Add", "panics", afterUpdate(func(tx *client.Tx) { tx.SortedSet("z").Add("m", 1) })},
 	{"TxSortedSet.Incr", "panics", afterUpdate(func(tx *client.Tx) { tx.SortedSet("z").Incr("m", 1) })},
 	{"TxSortedSet.Remove", "panics", afterUpdate(func(tx *client.Tx) { tx.SortedSet("z").Remove("m") })},
+	{"TxStream.Add", "panics", afterUpdate(func(tx *client.Tx) { tx.Stream("x").Add(map[string][]byte{"f": nil}) })},
 	{"TxList.Range", "range is empty", inUpdate(func(tx *client.Tx) { tx.List("l").Range(-1, -5) })},
 	{"TxList.Trim", "refused", inUpdate(func(tx *client.Tx) { tx.List("l").Trim(5, 0) })},
 	{"TxSortedSet.Range", "range is empty", inUpdate(func(tx *client.Tx) { tx.SortedSet("z").Range(5, 0) })},
@@ -358,7 +367,7 @@ var exactArguments = strings.Fields(`
 	Client.Holder Client.WatchHolder Mirror.Get Client.Publish Client.SubscribePatterns
 	Hash.Get Hash.MultiGet Hash.Put Hash.MultiPut Hash.Incr Hash.Delete List.PushLeft List.PushRight
 	Set.Add Set.Remove Set.Has SortedSet.Add SortedSet.Incr SortedSet.Remove SortedSet.Score SortedSet.Rank
-	Tx.Hash Tx.List Tx.Set Tx.SortedSet TxHash.Get TxHash.MultiGet TxSet.Has TxSortedSet.Score TxSortedSet.Rank
+	Tx.Hash Tx.List Tx.Set Tx.SortedSet Tx.Stream TxHash.Get TxHash.MultiGet TxSet.Has TxSortedSet.Score TxSortedSet.Rank
 	Stream.Add Stream.Read Stream.Trim Stream.Group StreamGroup.Create StreamGroup.Read StreamGroup.Ack`)
 
 // publicAPI describes the exported functions, methods and fields of Options that take arguments.

@@ -12,28 +12,33 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 	"github.com/flotilla-kv/flotilla/internal/routing"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
+// snapshotKeysMax is the most keys that MultiGet reads as of one moment. Such a read locks its keys if they keep changing,
+// so a larger one would hold up writers.
+const snapshotKeysMax = 256
+
 // MultiGet reads many keys in parallel. The results are in the order of the keys. A key that does
 // not exist has the error ErrNotFound in its result.
 //
-// Each key is read linearizably, or as the options say, but the result is not a snapshot: another
-// client may write between two of the reads. To read all keys as of one time, use a Txn with
-// GetOp, which may send a second request to each group.
+// Up to 256 keys with up to 68 MiB of values are read as of one moment, so the results have each transaction whole or not
+// at all. That may take a second request to each group, and fails as a whole if one of them is down.
 //
-// If some requests fail, their keys have the error in their results, and MultiGet returns an error
-// as well.
+// Otherwise each key is read on its own, and another client may write between two of the reads. That is also so with
+// [NoSnapshot] or [Stale], and below feature level 9. If some requests then fail, their keys have the error in their
+// results, and MultiGet returns an error as well.
 func (c *Client) MultiGet(ctx context.Context, keys []string, options ...ReadOption) ([]OpResult, error) {
 	c.mistakeLog.warn("MultiGet", readMistakes(options)...)
 	ops := make([]Op, len(keys))
 	for i, key := range keys {
 		ops[i] = GetOp(key)
 	}
-	return c.batch(ctx, "multiget", ops, options)
+	return c.batch(ctx, "multiget", ops, options, len(keys) <= snapshotKeysMax && allowSnapshot(options))
 }
 
 // Batch runs many operations in parallel. The results are in the order of the operations.
@@ -46,10 +51,10 @@ func (c *Client) MultiGet(ctx context.Context, keys []string, options ...ReadOpt
 // show only in the results.
 func (c *Client) Batch(ctx context.Context, ops ...Op) ([]OpResult, error) {
 	c.mistakeLog.warnOfOps("Batch", ops)
-	return c.batch(ctx, "batch", ops, nil)
+	return c.batch(ctx, "batch", ops, nil, false /* wantsSnapshot */)
 }
 
-func (c *Client) batch(ctx context.Context, method string, ops []Op, options []ReadOption) (results []OpResult, err error) {
+func (c *Client) batch(ctx context.Context, method string, ops []Op, options []ReadOption, wantsSnapshot bool) (results []OpResult, err error) {
 	if c.options.Tracer != nil {
 		var span trace.Span
 		ctx, span = c.startSpan(ctx, strings.ToUpper(method))
@@ -63,9 +68,15 @@ func (c *Client) batch(ctx context.Context, method string, ops []Op, options []R
 		return nil, fmt.Errorf("%s: %w", method, err)
 	}
 	parts := splitBatch(ops, c.database, m.Sharding())
+	if wantsSnapshot && m.Level >= protocol.Level9 && len(parts) > 1 {
+		parts = []*batchPart{joinReads(parts)}
+	}
 	results = make([]OpResult, len(ops))
-	requests, failures := c.runParts(ctx, parts, options, ops, results)
-	if len(failures) > 0 {
+	switch requests, failures := c.runParts(ctx, parts, options, ops, results); {
+	case len(failures) == 0:
+	case requests == 1:
+		return results, fmt.Errorf("%s: %w", method, failures[0])
+	default:
 		return results, fmt.Errorf("%s: %d of %d requests failed, the first with: %w", method, len(failures), requests, failures[0])
 	}
 	for i, r := range results {
@@ -101,7 +112,7 @@ func (c *Client) runParts(ctx context.Context, parts []*batchPart, options []Rea
 	return requestCount, failures
 }
 
-// batchPart is one request of a batch, with operations on one shard.
+// batchPart is one request of a batch. Its operations are on one shard, unless it comes from joinReads.
 type batchPart struct {
 	shard shardmap.ShardID
 	// positions holds the position of each operation in the batch.
@@ -129,6 +140,16 @@ func (p *batchPart) splitByOp() []*batchPart {
 		parts[i] = &batchPart{shard: p.shard, positions: p.positions[i : i+1], wireOps: p.wireOps[i : i+1]}
 	}
 	return parts
+}
+
+// joinReads returns one part with all reads of the given ones. The router reads the keys of a request as of one moment.
+func joinReads(parts []*batchPart) *batchPart {
+	joined := new(batchPart)
+	for _, p := range parts {
+		joined.positions = append(joined.positions, p.positions...)
+		joined.wireOps = append(joined.wireOps, p.wireOps...)
+	}
+	return joined
 }
 
 // splitBatch distributes ops over requests. It keeps their order within a shard.

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/internal/routing"
 )
 
@@ -91,24 +90,20 @@ type ConditionError struct {
 
 // Error names the key and its version. It omits the value, which may be large or secret.
 func (e *ConditionError) Error() string {
-	if e.isOfEndedOwner() {
-		return fmt.Sprintf("%v: the owner has ended", ErrConditionFailed)
-	}
 	if !e.Present {
 		return fmt.Sprintf("%v: key %q does not exist", ErrConditionFailed, clip(e.Found.Key))
 	}
 	return fmt.Sprintf("%v: key %q is at version %d", ErrConditionFailed, clip(e.Found.Key), e.Found.Version)
 }
 
-// Is makes the error match ErrConditionFailed. If the condition was Owner.Held, it also matches ErrNotHeld.
-func (e *ConditionError) Is(target error) bool {
-	return target == ErrConditionFailed || (target == ErrNotHeld && e.isOfEndedOwner())
-}
+// Is makes the error match ErrConditionFailed.
+func (e *ConditionError) Is(target error) bool { return target == ErrConditionFailed }
 
-func (e *ConditionError) isOfEndedOwner() bool {
-	_, isLease := ownership.OfLease([]byte(e.Found.Key))
-	return isLease && !e.Present
-}
+// fencedError reports a false condition of Compare.Fence. Its text leaves out the key, which the caller has not chosen.
+type fencedError struct{ condition *ConditionError }
+
+func (e fencedError) Error() string   { return fmt.Sprintf("%v: %v", ErrConditionFailed, ErrNotHeld) }
+func (e fencedError) Unwrap() []error { return []error{e.condition, ErrNotHeld} }
 
 // CommandError is the error reply of a Redis command. The command changed nothing, except that a script keeps the
 // changes that it made before the error.

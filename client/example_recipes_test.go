@@ -106,6 +106,54 @@ func Example_queue() {
 	// 0 <nil>
 }
 
+// saveOrder writes an order and its entry in the feed, or neither.
+func saveOrder(ctx context.Context, c *client.Client, id string, order []byte) error {
+	return c.Update(ctx, func(tx *client.Tx) error {
+		tx.Put("orders/"+id, order)
+		tx.Stream("order-changes").Add(map[string][]byte{"id": []byte(id), "order": order})
+		return nil
+	})
+}
+
+// followOrders passes the changes after an ID to handle, until that fails or ctx ends. "0" means all changes.
+func followOrders(ctx context.Context, c *client.Client, after string, handle func(client.StreamEntry) error) error {
+	for {
+		changes, err := c.Stream("order-changes").Read(ctx, after, 100)
+		if err != nil {
+			return err
+		}
+		for _, change := range changes {
+			if err := handle(change); err != nil {
+				return err
+			}
+			after = change.ID
+		}
+	}
+}
+
+// Continue a feed after its consumer was down.
+func Example_feed() {
+	c, ctx := exampleClient(), context.Background()
+	defer c.Close()
+	lastID, errStopped := "0", errors.New("the consumer stops")
+	handleOne := func(change client.StreamEntry) error {
+		fmt.Printf("%s is %s\n", change.Fields["id"], change.Fields["order"])
+		lastID = change.ID
+		return errStopped
+	}
+	if err := errors.Join(saveOrder(ctx, c, "7", []byte("open")), saveOrder(ctx, c, "7", []byte("paid"))); err != nil {
+		log.Fatal(err)
+	}
+	for range 2 {
+		fmt.Println(followOrders(ctx, c, lastID, handleOne))
+	}
+	// Output:
+	// 7 is open
+	// the consumer stops
+	// 7 is paid
+	// the consumer stops
+}
+
 // setPoolSize changes two settings in one step.
 func setPoolSize(ctx context.Context, c *client.Client, low, high int) error {
 	_, err := c.Txn().Then(

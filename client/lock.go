@@ -184,7 +184,7 @@ func (l *Lock) Token() uint64 { return l.token }
 
 // Held returns a condition for Txn.If and Tx.Require, in the lock's database. It is true if the holder still has the
 // lock at the time when the transaction takes effect, whatever any clock says.
-func (l *Lock) Held() Compare { return Exists(l.key) }
+func (l *Lock) Held() Compare { return Exists(l.key).Fence() }
 
 // Context returns a context for the work that needs the lock. It ends at Unlock, at Client.Close, or a fifth of the TTL
 // before the lock can expire. context.Cause then returns the same error as Err. The context has the values of the one

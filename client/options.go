@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -16,7 +17,7 @@ type ReadOption interface {
 	applyRead(*flotillav1.Request)
 }
 
-// readOption is the only kind of ReadOption. It sets either follower, or a consistency other than the default.
+// readOption sets either follower, or a consistency other than the default.
 type readOption struct {
 	follower    bool
 	consistency flotillav1.Consistency
@@ -90,6 +91,23 @@ func Follower() ReadOption {
 // milliseconds, and a positive one below a millisecond is invalid.
 func Stale(bound time.Duration) ReadOption {
 	return readOption{consistency: flotillav1.Consistency_STALE, staleness: bound}
+}
+
+// NoSnapshot lets MultiGet read each key on its own. That saves a round of requests, and returns the keys of the other
+// groups if one is down. But the results can have a part of a transaction. The option changes no other call.
+func NoSnapshot() ReadOption { return noSnapshot{} }
+
+type noSnapshot struct{}
+
+func (noSnapshot) applyRead(*flotillav1.Request) {}
+func (noSnapshot) applyScan(*scanSpec)           {}
+
+// allowSnapshot reports whether the options let several keys be read as of one moment.
+func allowSnapshot(options []ReadOption) bool {
+	return !slices.ContainsFunc(options, func(option ReadOption) bool {
+		o, _ := option.(readOption)
+		return option == noSnapshot{} || o.consistency == flotillav1.Consistency_STALE
+	})
 }
 
 // PutOption sets a condition or an expiry, or asks for the previous value. A Put takes at most

@@ -211,7 +211,7 @@ func (o *Owner) put(ctx context.Context, key string, put *flotillav1.Put) error 
 // Held returns a condition for Txn.If and Tx.Require, in any database, for clients of the owner's user. It is true if
 // the owner has not ended in the cluster at the time when the transaction takes effect, whatever any clock says. Until
 // then, the cluster has removed none of its keys.
-func (o *Owner) Held() Compare { return Exists(string(o.id.Lease())) }
+func (o *Owner) Held() Compare { return Exists(string(o.id.Lease())).Fence() }
 
 // Context returns a context for the work that needs the keys. It ends at Close, at Client.Close, or a fifth of the TTL
 // before the owner can expire. context.Cause then returns the same error as Err. The context has the values of the one

@@ -75,7 +75,15 @@ type OpResult struct {
 }
 
 // Compare is a condition of a transaction. Make it with Exists, Absent, VersionIs or ValueIs.
-type Compare struct{ wire *flotillav1.Compare }
+type Compare struct {
+	wire *flotillav1.Compare
+	// isFence is true if the condition says that something is still held; see Compare.Fence.
+	isFence bool
+}
+
+// Fence returns the condition as one that says whether the caller still holds something, as Lock.Held does. If it is
+// false in Tx.Require, the error of Update also matches ErrNotHeld.
+func (c Compare) Fence() Compare { return Compare{wire: c.wire, isFence: true} }
 
 // orEmpty returns the condition for a request. The zero Compare has an empty key, for which the request is refused.
 func (c Compare) orEmpty() *flotillav1.Compare {
@@ -87,22 +95,22 @@ func (c Compare) orEmpty() *flotillav1.Compare {
 
 // Exists is true if the key exists.
 func Exists(key string) Compare {
-	return Compare{&flotillav1.Compare{Target: flotillav1.Compare_EXISTS, Key: []byte(key)}}
+	return Compare{wire: &flotillav1.Compare{Target: flotillav1.Compare_EXISTS, Key: []byte(key)}}
 }
 
 // Absent is true if the key does not exist.
 func Absent(key string) Compare {
-	return Compare{&flotillav1.Compare{Target: flotillav1.Compare_ABSENT, Key: []byte(key)}}
+	return Compare{wire: &flotillav1.Compare{Target: flotillav1.Compare_ABSENT, Key: []byte(key)}}
 }
 
 // VersionIs is true if the key has the given version. 0 means that it does not exist.
 func VersionIs(key string, version uint64) Compare {
-	return Compare{&flotillav1.Compare{Target: flotillav1.Compare_VERSION, Key: []byte(key), Version: version}}
+	return Compare{wire: &flotillav1.Compare{Target: flotillav1.Compare_VERSION, Key: []byte(key), Version: version}}
 }
 
 // ValueIs is true if the key has the given value.
 func ValueIs(key string, value []byte) Compare {
-	return Compare{&flotillav1.Compare{Target: flotillav1.Compare_VALUE, Key: []byte(key), Value: value}}
+	return Compare{wire: &flotillav1.Compare{Target: flotillav1.Compare_VALUE, Key: []byte(key), Value: value}}
 }
 
 // Txn is a transaction. If all conditions given to If are true, the operations given to Then run in

@@ -11,7 +11,7 @@ type TxHash struct {
 }
 
 // Hash returns the hash in a key, as a part of the transaction. Nothing is sent. The following also holds for lists,
-// sets and sorted sets.
+// sets, sorted sets and streams.
 //
 // Writes take effect when the transaction commits, and never cause a conflict. If one fails, for example with
 // ErrWrongType, Update returns its error and changes nothing. Writes copy their arguments.
@@ -172,4 +172,18 @@ func (z TxSortedSet) Incr(member string, by float64) {
 // Remove removes members, if they exist.
 func (z TxSortedSet) Remove(members ...string) {
 	z.tx.queue("TxSortedSet.Remove", "ZREM", z.set.key, toAnySlice(members)...)
+}
+
+// TxStream is a stream in a transaction. Make it with Tx.Stream.
+type TxStream struct {
+	tx  *Tx
+	key string
+}
+
+// Stream returns the stream in a key, as a part of the transaction; see [Tx.Hash].
+func (tx *Tx) Stream(key string) TxStream { return TxStream{tx, key} }
+
+// Add adds an entry with at least one field at the end. The entry gets its ID when the transaction commits.
+func (s TxStream) Add(fields map[string][]byte) {
+	s.tx.queue("TxStream.Add", "XADD", s.key, append([]any{"*"}, flattenFields(fields)...)...)
 }

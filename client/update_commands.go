@@ -194,8 +194,8 @@ func (tx *Tx) commitCommands(versionChecks []*flotillav1.Compare) error {
 	if err != nil {
 		return err
 	}
-	if k := firstUnmet(tx.conditions, keys); k != nil {
-		return &ConditionError{Found: k.item, Present: k.exists}
+	if err := tx.conditionError(keys); err != nil {
+		return err
 	}
 	switch {
 	case tx.hasWrites:

@@ -57,7 +57,9 @@ func (p *Partition) Token() uint64 { return p.token }
 // Held returns a condition for client.Txn.If and client.Tx.Require. It is true until the partition is claimed again,
 // which happens before its next holder opens it. So it stays true for the last writes of an orderly hand-over, after
 // Context has ended. If it is false, call Reopen.
-func (p *Partition) Held() client.Compare { return client.VersionIs(p.set.FenceKey(p.id), p.token) }
+func (p *Partition) Held() client.Compare {
+	return client.VersionIs(p.set.FenceKey(p.id), p.token).Fence()
+}
 
 // Context returns a context for the work on the partition. It ends when the partition is handed over or reopened, or a
 // fifth of the TTL before the worker's lease can expire. context.Cause then returns the same error as Err. As with

@@ -90,6 +90,8 @@ const (
 	Level8 = 8
 	// Level9 brings
 	//   - transactions that change nothing if one of their operations fails
+	//   - a MultiGet that reads one moment
+	//   - fewer groups, whose number changes rarely
 	//   - virtual etcds that no write or clear of a client can change
 	//   - writes that take a hash for absent if all its fields have expired
 	//   - the names of the nodes' certificates, and rights that are enforced with TLS

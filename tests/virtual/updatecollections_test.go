@@ -123,6 +123,8 @@ func (b collectionBench) checkOwnWrites(a, z string) {
 		b.is("[{a 2.5}]")(index.RangeByScore(2.1, math.Inf(1), 0))
 		b.is("2")(index.Len())
 
+		tx.Stream(z + "stream").Add(map[string][]byte{"f": buffer})
+
 		// One key changes its type several times.
 		tx.Put(a+"string", []byte("first"))
 		b.is("wrong type")(tx.Set(a + "string").Len())
@@ -138,6 +140,7 @@ func (b collectionBench) checkOwnWrites(a, z string) {
 	}))
 	b.is("map[a:11 b:2]")(b.kv.Hash(z + "hash").All(b.ctx))
 	b.is("[b c]")(b.kv.List(a+"list").Range(b.ctx, 0, -1))
+	b.is("1")(b.kv.Stream(z + "stream").Len(b.ctx))
 	b.is("[b]")(b.kv.Set(z + "set").Members(b.ctx))
 	b.is("[{b 2} {a 2.5}]")(b.kv.SortedSet(z+"index").Range(b.ctx, 0, -1))
 	b.is("last")(b.kv.Get(b.ctx, a+"string"))
@@ -155,6 +158,7 @@ func (b collectionBench) checkFailures(a, z string) {
 		},
 		"overflow":     func(tx *client.Tx) error { tx.Hash(z+"hash").Incr("a", math.MaxInt64); return nil },
 		"valid float":  func(tx *client.Tx) error { tx.SortedSet(z+"index").Add("m", math.NaN()); return nil },
+		"xadd":         func(tx *client.Tx) error { tx.Stream(z + "stream").Add(nil); return nil },
 		"key is empty": func(tx *client.Tx) error { tx.Set("").Add("m"); return nil },
 		"both TTL": func(tx *client.Tx) error {
 			tx.Put("k", nil, client.TTL(time.Hour), client.ExpireAt(time.Now()))
@@ -165,6 +169,7 @@ func (b collectionBench) checkFailures(a, z string) {
 		err := b.kv.Update(b.ctx, func(tx *client.Tx) error {
 			tx.Put(a+"string", []byte("lost"))
 			tx.SortedSet(z+"index").Add("lost", 1)
+			tx.Stream(z + "stream").Add(map[string][]byte{"lost": nil})
 			b.is("b")(tx.List(a + "list").PopLeft())
 			err := fail(tx)
 			tx.Delete(z + "set")
@@ -178,6 +183,7 @@ func (b collectionBench) checkFailures(a, z string) {
 	b.is("2")(b.kv.SortedSet(z + "index").Len(b.ctx))
 	b.is("2")(b.kv.List(a + "list").Len(b.ctx))
 	b.is("1")(b.kv.Set(z + "set").Len(b.ctx))
+	b.is("1")(b.kv.Stream(z + "stream").Len(b.ctx))
 }
 
 // checkConflicts lets another client write in the middle of the first attempt.
@@ -241,9 +247,16 @@ func (b collectionBench) checkStringsAndConditions() {
 	}
 	mustSucceed(b.t, errors.Join(b.update(write), b.update(read), lock.Unlock(b.ctx)))
 	for _, f := range []func(*client.Tx){write, read} {
-		if err := b.update(f); !errors.Is(err, client.ErrConditionFailed) {
-			b.t.Errorf("a transaction that requires a lost lock: got %v, want ErrConditionFailed", err)
+		if err := b.update(f); !errors.Is(err, client.ErrConditionFailed) || !errors.Is(err, client.ErrNotHeld) {
+			b.t.Errorf("a transaction that requires a lost lock: got %v, want ErrConditionFailed and ErrNotHeld", err)
 		}
+	}
+	if err := b.update(func(tx *client.Tx) { tx.Require(client.Exists("none"), lock.Held()) }); !errors.Is(err, client.ErrNotHeld) {
+		b.t.Errorf("a lost lock after another false condition: got %v, want ErrNotHeld", err)
+	}
+	err = b.update(func(tx *client.Tx) { tx.Require(client.Exists("none")) })
+	if !errors.Is(err, client.ErrConditionFailed) || errors.Is(err, client.ErrNotHeld) {
+		b.t.Errorf("a false condition that is no fence: got %v, want only ErrConditionFailed", err)
 	}
 	b.is("1")(b.kv.List("log").Len(b.ctx))
 	b.is("not found")(b.kv.Get(b.ctx, "past"))
