@@ -24,7 +24,8 @@ var otherCallTrips = []tripRow{
 	{"Client.GroupByNode", 0, 0, func(l *tripLab) { l.ok(l.kv.GroupByNode(l.ctx, l.a, l.b)) }},
 	{"Client.Incr", 1, 2, func(l *tripLab) { l.ok(l.kv.Incr(l.ctx, l.a, 1)) }},
 	{"Client.Locate", 0, 0, func(l *tripLab) { l.ok(l.kv.Locate(l.ctx, l.a)) }},
-	{"Client.MultiGet", 1, 2, func(l *tripLab) { l.ok(l.kv.MultiGet(l.ctx, l.tags)) }},
+	{"Client.MultiGet, two groups", 2, 4, func(l *tripLab) { l.ok(l.kv.MultiGet(l.ctx, l.tags)) }},
+	{"Client.MultiGet, NoSnapshot", 1, 2, func(l *tripLab) { l.ok(l.kv.MultiGet(l.ctx, l.tags, client.NoSnapshot())) }},
 	{"Client.Outcome", 1, 2, func(l *tripLab) {
 		l.ok(l.kv.Outcome(l.ctx, client.WriteID{Client: 1, BirthMS: time.Now().UnixMilli(), Seq: 1}))
 	}},
