@@ -27,11 +27,13 @@ const snapshotKeysMax = 256
 // not exist has the error ErrNotFound in its result.
 //
 // Up to 256 keys with up to 68 MiB of values are read as of one moment, so the results have each transaction whole or not
-// at all. That may take a second request to each group, and fails as a whole if one of them is down.
+// at all. That may take a second request to each group, and needs the leaders even with [Follower]. It fails as a whole
+// if a group is down, or a key is denied. If the keys keep changing, the read locks them for a moment. Above 11 MiB of
+// values it cannot, and fails with ErrBusy.
 //
 // Otherwise each key is read on its own, and another client may write between two of the reads. That is also so with
-// [NoSnapshot] or [Stale], and below feature level 9. If some requests then fail, their keys have the error in their
-// results, and MultiGet returns an error as well.
+// [NoSnapshot] or [Stale], below feature level 9, and if the lock is refused, as during an import. If some requests then
+// fail, their keys have the error in their results, and MultiGet returns an error as well.
 func (c *Client) MultiGet(ctx context.Context, keys []string, options ...ReadOption) ([]OpResult, error) {
 	c.mistakeLog.warn("MultiGet", readMistakes(options)...)
 	ops := make([]Op, len(keys))

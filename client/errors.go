@@ -102,7 +102,9 @@ func (e *ConditionError) Is(target error) bool { return target == ErrConditionFa
 // fencedError reports a false condition of Compare.Fence. Its text leaves out the key, which the caller has not chosen.
 type fencedError struct{ condition *ConditionError }
 
-func (e fencedError) Error() string   { return fmt.Sprintf("%v: %v", ErrConditionFailed, ErrNotHeld) }
+func (e fencedError) Error() string {
+	return ErrConditionFailed.Error() + ": the lock, owner or partition is no longer held"
+}
 func (e fencedError) Unwrap() []error { return []error{e.condition, ErrNotHeld} }
 
 // CommandError is the error reply of a Redis command. The command changed nothing, except that a script keeps the
