@@ -162,8 +162,10 @@ func (m *flotillaMover) prepareDrainOfOne(ctx context.Context) error {
 }
 
 func (m *flotillaMover) prepareDrain(ctx context.Context, names ...string) error {
-	// The planner would keep the number of groups with which the cluster was created.
-	m.bootstrap(6, cluster.Shape{Shards: m.run.options.shards, Groups: setup{nodes: 6}.groups() - 1})
+	// Release 0.8.0 wants this many groups for six nodes. One is added later, because a planner would keep the number with
+	// which the cluster was created.
+	const groups = 12
+	m.bootstrap(6, cluster.Shape{Shards: m.run.options.shards, Groups: groups - 1})
 	m.nodes.MustRun("group", "add")
 	m.nodes.Settle()
 	m.nodes.SetSetting("groups", "auto")

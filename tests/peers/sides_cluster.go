@@ -115,10 +115,7 @@ func (c *testCluster) checkSlotsAgree(ctx context.Context) error {
 // groups returns the number of groups that the planner chooses for a cluster with little data; see decision 28.
 func (s setup) groups() int {
 	const initialGroups = 4
-	if s.nodes <= initialGroups {
-		return initialGroups
-	}
-	return 2 * s.nodes
+	return max(initialGroups, s.nodes)
 }
 
 func (c *testCluster) startFlotilla(ctx context.Context, b *testbed) error {
