@@ -8,6 +8,7 @@ import (
 	"go/parser"
 	"go/token"
 	"go/types"
+	"iter"
 	"log"
 	"log/slog"
 	"maps"
@@ -98,6 +99,13 @@ var exceptions = map[string]outcome{
 	"Client.Clear NoSnapshot": isIgnored,
 
 	"Client.Count Limit": warns, "Client.Count KeysOnly": isIgnored, "Client.Count Reverse": isIgnored,
+	"View.Count Limit": warns, "View.Count KeysOnly": isIgnored, "View.Count Reverse": isIgnored,
+	"Tx.Count Limit": warns, "Tx.Count KeysOnly": isIgnored, "Tx.Count Reverse": isIgnored,
+
+	// These calls have their moment, and ask for no more than it gives.
+	"View.Scan NoSnapshot": isIgnored, "View.Count NoSnapshot": isIgnored, "Tx.Scan NoSnapshot": isIgnored, "Tx.Count NoSnapshot": isIgnored,
+	"View.Scan Follower": isIgnored, "View.Count Follower": isIgnored, "Tx.Scan Follower": isIgnored, "Tx.Count Follower": isIgnored,
+	"View.Scan Stale": isIgnored, "View.Count Stale": isIgnored, "Tx.Scan Stale": isIgnored, "Tx.Count Stale": isIgnored,
 
 	"Client.Clear Limit": isRefused, "Client.Clear KeysOnly": warns, "Client.Clear Reverse": isRefused, "Client.Clear After": isRefused,
 	"Client.Clear Follower": warns, "Client.Clear Stale": warns,
@@ -148,6 +156,22 @@ var optionCalls = map[string]optionCall{
 
 	"Client.Scan":  with(listing),
 	"Client.Count": with(func(ctx ctxT, c clientT, o ...client.ScanOption) (any, error) { return c.Count(ctx, o...) }),
+	"View.Scan": with(func(ctx ctxT, c clientT, o ...client.ScanOption) (result any, err error) {
+		err = c.View(ctx, func(v *client.View) (err error) { result, err = listed(v.Scan(ctx, o...)); return err })
+		return result, err
+	}),
+	"View.Count": with(func(ctx ctxT, c clientT, o ...client.ScanOption) (result any, err error) {
+		err = c.View(ctx, func(v *client.View) (err error) { result, err = v.Count(ctx, o...); return err })
+		return result, err
+	}),
+	"Tx.Scan": with(func(ctx ctxT, c clientT, o ...client.ScanOption) (result any, err error) {
+		err = c.Update(ctx, func(tx *client.Tx) (err error) { result, err = listed(tx.Scan(o...)); return err })
+		return result, err
+	}),
+	"Tx.Count": with(func(ctx ctxT, c clientT, o ...client.ScanOption) (result any, err error) {
+		err = c.Update(ctx, func(tx *client.Tx) (err error) { result, err = tx.Count(o...); return err })
+		return result, err
+	}),
 	"Client.Clear": with(func(ctx ctxT, c clientT, o ...client.ScanOption) (any, error) {
 		_, err := c.Clear(ctx, o...)
 		left, _ := listing(ctx, c)
@@ -210,8 +234,12 @@ func unlocked(l *client.Lock, err error) (any, error) {
 }
 
 func listing(ctx context.Context, c *client.Client, options ...client.ScanOption) (any, error) {
+	return listed(c.Scan(ctx, options...))
+}
+
+func listed(scan iter.Seq2[client.Item, error]) (any, error) {
 	var text string
-	for item, err := range c.Scan(ctx, options...) {
+	for item, err := range scan {
 		if err != nil {
 			return nil, err
 		}
@@ -364,6 +392,7 @@ var exactArguments = strings.Fields(`
 	Client.Append Client.Incr Client.Persist Client.Batch Client.Eval Client.Update Tx.Get Tx.Prefetch
 	GetOp AppendOp IncrOp CommandOp Exists Absent VersionIs ValueIs
 	Client.Locate Client.GroupByNode
+	Client.View View.Get View.MultiGet View.Hash View.List View.Set View.SortedSet View.Stream
 	Client.Holder Client.WatchHolder Mirror.Get Client.Publish Client.SubscribePatterns
 	Hash.Get Hash.MultiGet Hash.Put Hash.MultiPut Hash.Incr Hash.Delete List.PushLeft List.PushRight
 	Set.Add Set.Remove Set.Has SortedSet.Add SortedSet.Incr SortedSet.Remove SortedSet.Score SortedSet.Rank

@@ -12,35 +12,28 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 	"github.com/flotilla-kv/flotilla/internal/routing"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// snapshotKeysMax is the most keys that MultiGet reads as of one moment. Such a read locks its keys if they keep changing,
-// so a larger one would hold up writers.
-const snapshotKeysMax = 256
-
-// MultiGet reads many keys in parallel. The results are in the order of the keys. A key that does
-// not exist has the error ErrNotFound in its result.
+// MultiGet reads any number of keys as of one moment, so the results have each transaction whole or not at all. They are
+// in the order of the keys. A key that does not exist has the error ErrNotFound in its result. The call fails if a group
+// is down, or a key is denied.
 //
-// Up to 256 keys with up to 68 MiB of values are read as of one moment, so the results have each transaction whole or not
-// at all. That may take a second request to each group, and needs the leaders even with [Follower]. It fails as a whole
-// if a group is down, or a key is denied. If the keys keep changing, the read locks them for a moment. Above 11 MiB of
-// values it cannot, and fails with ErrBusy.
+// Up to 256 keys may take a second request to each group, and need the leaders even with [Follower]. If they keep
+// changing, the read locks them for a moment. A larger read takes no locks, and then has the guarantees of [Client.View].
 //
-// Otherwise each key is read on its own, and another client may write between two of the reads. That is also so with
-// [NoSnapshot] or [Stale], below feature level 9, and if the lock is refused, as during an import. If some requests then
-// fail, their keys have the error in their results, and MultiGet returns an error as well.
+// With [NoSnapshot] or [Stale], and below feature level 9, each key is read on its own. If some requests fail, their keys
+// have the error in their results, and MultiGet returns an error as well.
 func (c *Client) MultiGet(ctx context.Context, keys []string, options ...ReadOption) ([]OpResult, error) {
 	c.mistakeLog.warn("MultiGet", readMistakes(options)...)
 	ops := make([]Op, len(keys))
 	for i, key := range keys {
 		ops[i] = GetOp(key)
 	}
-	return c.batch(ctx, "multiget", ops, options, len(keys) <= snapshotKeysMax && allowSnapshot(options))
+	return c.batch(ctx, "multiget", ops, options, true /* isMultiGet */)
 }
 
 // Batch runs many operations in parallel. The results are in the order of the operations.
@@ -53,10 +46,10 @@ func (c *Client) MultiGet(ctx context.Context, keys []string, options ...ReadOpt
 // show only in the results.
 func (c *Client) Batch(ctx context.Context, ops ...Op) ([]OpResult, error) {
 	c.mistakeLog.warnOfOps("Batch", ops)
-	return c.batch(ctx, "batch", ops, nil, false /* wantsSnapshot */)
+	return c.batch(ctx, "batch", ops, nil, false /* isMultiGet */)
 }
 
-func (c *Client) batch(ctx context.Context, method string, ops []Op, options []ReadOption, wantsSnapshot bool) (results []OpResult, err error) {
+func (c *Client) batch(ctx context.Context, method string, ops []Op, options []ReadOption, isMultiGet bool) (results []OpResult, err error) {
 	if c.options.Tracer != nil {
 		var span trace.Span
 		ctx, span = c.startSpan(ctx, strings.ToUpper(method))
@@ -69,12 +62,18 @@ func (c *Client) batch(ctx context.Context, method string, ops []Op, options []R
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", method, err)
 	}
-	parts := splitBatch(ops, c.database, m.Sharding())
-	if wantsSnapshot && m.Level >= protocol.Level9 && len(parts) > 1 {
-		parts = []*batchPart{joinReads(parts)}
-	}
 	results = make([]OpResult, len(ops))
-	switch requests, failures := c.runParts(ctx, parts, options, ops, results); {
+	var requests int
+	var failures []error
+	switch {
+	case c.snapshot != nil:
+		requests, failures = c.runParts(ctx, spreadGets(c, wireOps(ops), spreadKeysMax), options, ops, results)
+	case isMultiGet && len(ops) > 1 && needsSnapshot(c, m, options):
+		requests, failures = getTogether(ctx, c, options, ops, results)
+	default:
+		requests, failures = c.runParts(ctx, splitBatch(ops, c.database, m.Sharding()), options, ops, results)
+	}
+	switch {
 	case len(failures) == 0:
 	case requests == 1:
 		return results, fmt.Errorf("%s: %w", method, failures[0])
@@ -90,6 +89,34 @@ func (c *Client) batch(ctx context.Context, method string, ops []Op, options []R
 	return results, nil
 }
 
+// getTogether is runParts for gets that must see one moment.
+func getTogether(ctx context.Context, c *Client, options []ReadOption, ops []Op, results []OpResult) (requestCount int, failures []error) {
+	all := &batchPart{positions: make([]int, len(ops)), wireOps: wireOps(ops)}
+	for i := range ops {
+		all.positions[i] = i
+	}
+	var a answer
+	if len(ops) <= lockedKeysMax {
+		a.response, a.err = c.call(ctx, &pendingCall{call: routing.Call{Request: readRequest(options, all.wireOps...)}})
+	}
+	if len(ops) > lockedKeysMax || mayBeDueToOneKey(a.err) {
+		a.err = readTogether(ctx, c, scopeOfGets(c, all.wireOps), func(at *Client) error {
+			requestCount, failures = at.runParts(ctx, spreadGets(at, all.wireOps, spreadKeysMax), options, ops, results)
+			if i := slices.IndexFunc(failures, func(err error) bool { return !mayBeDueToOneKey(err) }); i >= 0 {
+				return failures[i]
+			}
+			return nil
+		})
+		if a.err == nil {
+			return requestCount, failures
+		}
+	}
+	if err := all.fill(results, ops, a); err != nil {
+		return 1, []error{err}
+	}
+	return 1, nil
+}
+
 // runParts sends the parts of a batch. If a part is refused, its values may be too large in total, or one of its shards
 // may be in quarantine, so its operations are retried one by one. runParts returns the number of requests and the errors
 // of those that failed.
@@ -97,6 +124,7 @@ func (c *Client) runParts(ctx context.Context, parts []*batchPart, options []Rea
 	requests := make([]*flotillav1.Request, len(parts))
 	for i, part := range parts {
 		requests[i] = readRequest(options, part.wireOps...)
+		requests[i].Spread = part.isSpread
 	}
 	for i, a := range c.doAll(ctx, requests) {
 		part := parts[i]
@@ -114,9 +142,11 @@ func (c *Client) runParts(ctx context.Context, parts []*batchPart, options []Rea
 	return requestCount, failures
 }
 
-// batchPart is one request of a batch. Its operations are on one shard, unless it comes from joinReads.
+// batchPart is one request of a batch. Its operations are on one shard, unless it is spread.
 type batchPart struct {
 	shard shardmap.ShardID
+	// isSpread is true if the operations are gets in several shards of one group.
+	isSpread bool
 	// positions holds the position of each operation in the batch.
 	positions []int
 	wireOps   []*flotillav1.Op
@@ -142,16 +172,6 @@ func (p *batchPart) splitByOp() []*batchPart {
 		parts[i] = &batchPart{shard: p.shard, positions: p.positions[i : i+1], wireOps: p.wireOps[i : i+1]}
 	}
 	return parts
-}
-
-// joinReads returns one part with all reads of the given ones. The router reads the keys of a request as of one moment.
-func joinReads(parts []*batchPart) *batchPart {
-	joined := new(batchPart)
-	for _, p := range parts {
-		joined.positions = append(joined.positions, p.positions...)
-		joined.wireOps = append(joined.wireOps, p.wireOps...)
-	}
-	return joined
 }
 
 // splitBatch distributes ops over requests. It keeps their order within a shard.
@@ -215,6 +235,14 @@ func (p *batchPart) fill(results []OpResult, ops []Op, a answer) error {
 // doAll sends requests and waits for all responses or the end of the context. Requests to the same shard take effect in
 // order. They share connections, so their default deadline is based on their total size.
 func (c *Client) doAll(ctx context.Context, requests []*flotillav1.Request) []answer {
+	if c.snapshot != nil {
+		return c.doAllIn(ctx, nil, requests) // They only read.
+	}
+	return c.doAllIn(ctx, new(routing.Lane), requests)
+}
+
+// doAllIn is doAll with a given lane, or without an order if that is nil. Request.TimeoutMs may shorten a deadline.
+func (c *Client) doAllIn(ctx context.Context, lane *routing.Lane, requests []*flotillav1.Request) []answer {
 	answers := make([]answer, len(requests))
 	calls := make([]*pendingCall, 0, len(requests))
 	totalBytes := 0
@@ -222,7 +250,6 @@ func (c *Client) doAll(ctx context.Context, requests []*flotillav1.Request) []an
 		totalBytes += requestBytes(q)
 	}
 	due := c.deadlineOf(ctx, totalBytes)
-	var lane routing.Lane
 	var unanswered sync.WaitGroup
 	for i, q := range requests {
 		q, bytes, err := c.prepare(ctx, q)
@@ -238,9 +265,9 @@ func (c *Client) doAll(ctx context.Context, requests []*flotillav1.Request) []an
 			answers[i] = answer{r, err}
 			unanswered.Done()
 		}}
-		p.call = routing.Call{Request: q, Lane: &lane}
+		p.call = routing.Call{Request: q, Lane: lane}
 		calls = append(calls, p)
-		c.start(p, bytes, due)
+		c.start(p, bytes, due.within(c.options.Clock(), q.TimeoutMs))
 	}
 	stop := context.AfterFunc(ctx, func() { c.cancelAll(ctx, calls) })
 	unanswered.Wait()

@@ -38,7 +38,7 @@ func (c *Client) clear(ctx context.Context, spec scanSpec) (uint64, error) {
 		return 0, fmt.Errorf("%w: %s", ErrInvalid, problem)
 	}
 	spec.mistakes.addIf(spec.keysOnly, "Clear ignores KeysOnly")
-	spec.mistakes.addIf(len(spec.readOptions) > 0, "Clear ignores the options of reads")
+	spec.mistakes.addIf(slices.ContainsFunc(spec.readOptions, func(o ReadOption) bool { return o != noSnapshot{} }), "Clear ignores the options of reads")
 	spec.warn(&c.mistakeLog, "Clear")
 	spec.readOptions = nil // A stale read could take a shard with keys for an empty one.
 	ctx, cancel := c.withDefaultTimeout(ctx)

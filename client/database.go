@@ -13,6 +13,9 @@ import (
 // Databases is the number of databases in a cluster. Redis clients see the same databases.
 const Databases = keyname.DatabaseCount
 
+// noDatabase is the database of a client whose requests name their keys as they are stored.
+const noDatabase = -1
+
 // Database returns a client for database n, from 0 to 15. Each database is a separate key space. The returned client
 // shares its connections with c, and closing either closes both. New returns a client for database 0.
 func (c *Client) Database(n int) *Client {
@@ -26,6 +29,9 @@ func (c *Client) Database(n int) *Client {
 // withStoredKeys returns the request with its keys translated to the names under which the client's database stores
 // them. Outside database 0 it refuses a frame, because it cannot translate commands that are already encoded.
 func (c *Client) withStoredKeys(q *flotillav1.Request) (*flotillav1.Request, error) {
+	if c.database == noDatabase {
+		return q, nil
+	}
 	if c.database != 0 && len(q.GetFrame()) > 0 {
 		return nil, fmt.Errorf("%w: a frame names its keys as they are stored", ErrInvalid)
 	}
@@ -35,6 +41,11 @@ func (c *Client) withStoredKeys(q *flotillav1.Request) (*flotillav1.Request, err
 	mapper := keyMapper{database: c.database}
 	for _, cmp := range q.GetCompares() {
 		mapper.mapKey(&cmp.Key)
+		if r := cmp.Range; r != nil {
+			mapper.mapKey(&r.Start)
+			mapper.mapKey(&r.End)
+			mapper.mapPrefix(&r.Prefix)
+		}
 	}
 	for _, ops := range [2][]*flotillav1.Op{q.GetOps(), q.GetOtherwise()} {
 		for _, op := range ops {

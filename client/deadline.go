@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -27,10 +28,18 @@ func (c *Client) deadlineOf(ctx context.Context, bytes int) deadline {
 		}
 		return deadline{expires: expires}
 	}
-	d := deadline{expires: c.options.Clock().Add(c.options.Timeout).Add(limits.ExtraTime(bytes))}
+	d := deadline{expires: c.options.Clock().Add(c.defaultTimeout()).Add(limits.ExtraTime(bytes))}
 	// A client inside a node gets no extension, because the node's ports have their own time limits.
 	if c.options.Dialer == Dialer(c.dialer) {
 		d.latest = d.expires.Add(transferFactor * min(c.options.Timeout, time.Hour))
+	}
+	return d
+}
+
+// within returns the deadline, but at most a timeout from now. A timeout of 0 is none.
+func (d deadline) within(now time.Time, timeoutMs uint32) deadline {
+	if expires := now.Add(time.Duration(timeoutMs) * time.Millisecond); timeoutMs > 0 && expires.Before(d.expires) {
+		return deadline{expires: expires}
 	}
 	return d
 }
@@ -41,8 +50,10 @@ func (c *Client) withDefaultTimeout(ctx context.Context) (context.Context, conte
 	if _, ok := ctx.Deadline(); ok {
 		return ctx, func() {}
 	}
-	return context.WithTimeout(ctx, c.options.Timeout)
+	return context.WithTimeout(ctx, c.defaultTimeout())
 }
+
+func (c *Client) defaultTimeout() time.Duration { return cmp.Or(c.timeout, c.options.Timeout) }
 
 // whileReceiving calls the function wait with a context that Options.Timeout bounds. After a timeout it calls the
 // function again, if a large message was still arriving.

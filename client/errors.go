@@ -73,6 +73,9 @@ var (
 	ErrLocked = errors.New("the lock is taken")
 	// ErrNotHeld means that a Lock or an Owner has ended: it was lost, unlocked or closed.
 	ErrNotHeld = errors.New("the lock is not held")
+	// ErrViewLost means that the nodes no longer have the moment that a View or a long Scan reads. They have restarted,
+	// or needed the memory or the disk space. The text says which. Open a new view, or see ScanInterruptedError.
+	ErrViewLost = errors.New("the view is lost")
 	// ErrMissed means that a Subscription was interrupted and has resumed. Messages may have been lost. Messages from
 	// just before the interruption may be delivered twice, if they reach the new node late.
 	ErrMissed = errors.New("the subscription was interrupted, so messages may be missing")

@@ -7,6 +7,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
+	"github.com/flotilla-kv/flotilla/internal/keys/snapshot"
 	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 	"github.com/flotilla-kv/flotilla/internal/routing"
 )
@@ -45,6 +46,17 @@ func mayBeDueToOneKey(err error) bool {
 
 // refusalError is the error of a call that the client did not accept.
 func refusalError(code flotillav1.Code, err error) error { return &callError{err: err, code: code} }
+
+// withCode gives the error of a read a method Code, if it has none.
+func withCode(err error) error {
+	if _, hasCode := errors.AsType[*callError](err); hasCode || err == nil {
+		return err
+	}
+	if errors.Is(err, ErrInvalid) {
+		return refusalError(flotillav1.Code_INVALID, err)
+	}
+	return refusalError(flotillav1.Code_UNAVAILABLE, err)
+}
 
 // errorOf turns a failure of the router, which sends and retries requests, into the error that the caller gets. f.Reason is
 // why the router gave up, f.Last why its last attempt failed, and f.Possible is true if a write may have taken effect.
@@ -98,6 +110,10 @@ func invalidOrDenied(kind refusals.Kind, message string) error {
 		return &explainedError{message, []error{ErrDamaged, ErrInvalid}}
 	case refusals.WrongType:
 		return &explainedError{message, []error{ErrWrongType}}
+	case refusals.Changed:
+		return snapshot.ErrChanged
+	case refusals.ViewLost:
+		return &explainedError{withPrefix(ErrViewLost.Error(), message), []error{ErrViewLost}}
 	case refusals.ReadOnly:
 		return &explainedError{message, []error{ErrInvalid}}
 	}

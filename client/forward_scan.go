@@ -45,12 +45,30 @@ func (f forwarding) count(ctx context.Context) (*flotillav1.Response, error) {
 	if err != nil {
 		return nil, err
 	}
-	n, err := s.count(ctx)
+	n, err := s.countTogether(ctx)
 	return &flotillav1.Response{Compared: true, Results: []*flotillav1.Result{{Count: n}}}, err
 }
 
-// scan returns one page of all shards. Its Next is a key that existed during the scan.
-func (f forwarding) scan(ctx context.Context) (*flotillav1.Response, error) {
+// scan returns one page of all shards, as of one moment.
+func (f forwarding) scan(ctx context.Context) (response *flotillav1.Response, err error) {
+	c, spec := f.client, f.scanSpec()
+	m, err := c.WaitMap(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if !needsSnapshot(c, m, spec.readOptions) {
+		return f.scanPage(ctx)
+	}
+	err = readTogether(ctx, c, scopeOf(c, &spec, nil), func(at *Client) (err error) {
+		f.client = at
+		response, err = f.scanPage(ctx)
+		return err
+	})
+	return response, err
+}
+
+// scanPage reads the page. Its Next is a key that existed during the scan.
+func (f forwarding) scanPage(ctx context.Context) (*flotillav1.Response, error) {
 	scan, spec := f.request.Ops[0].GetScan(), f.scanSpec()
 	keysMax := int(min(cmp.Or(scan.Limit, forwardedKeysDefault), forwardedKeysMax))
 	spec.limit = keysMax + 1

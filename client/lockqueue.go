@@ -55,7 +55,7 @@ func (c *Client) placeBefore(ctx context.Context, name string, token uint64, opt
 	}
 	// Each page of the scan has at most one place, so pick the best of all pages.
 	search := lockqueue.Search{PrefixBytes: len(prefix), BeforeToken: token}
-	for item, err := range c.Scan(ctx, append(options, Prefix(prefix), queueBefore(token))...) {
+	for item, err := range c.Scan(ctx, append(options, Prefix(prefix), queueBefore(token), NoSnapshot())...) {
 		if err != nil {
 			return "", p, err
 		}

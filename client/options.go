@@ -93,14 +93,15 @@ func Stale(bound time.Duration) ReadOption {
 	return readOption{consistency: flotillav1.Consistency_STALE, staleness: bound}
 }
 
-// NoSnapshot lets MultiGet read each key on its own. That saves a round of requests, and returns the keys of the other
-// groups if one is down. But the results can have a part of a transaction. The option changes no other call.
+// NoSnapshot lets MultiGet, Scan and Count read each key or page on its own, so the results can have a part of a
+// transaction. In return they need fewer requests, a scan has no view that it could lose, and MultiGet returns the keys of
+// the other groups if one is down. The option changes no other call.
 func NoSnapshot() ReadOption { return noSnapshot{} }
 
 type noSnapshot struct{}
 
 func (noSnapshot) applyRead(*flotillav1.Request) {}
-func (noSnapshot) applyScan(*scanSpec)           {}
+func (o noSnapshot) applyScan(s *scanSpec)       { s.readOptions = append(s.readOptions, o) }
 
 // allowSnapshot reports whether the options let several keys be read as of one moment.
 func allowSnapshot(options []ReadOption) bool {

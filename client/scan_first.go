@@ -1,12 +1,15 @@
 package client
 
 import (
+	"cmp"
 	"container/heap"
 	"context"
+	"errors"
 	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
+	"github.com/flotilla-kv/flotilla/internal/keys/snapshot"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -93,9 +96,11 @@ func (s *scanMerger) readRuns(ctx context.Context, runs [][]uint32, read func(ru
 	}
 	for _, result := range pendingReads {
 		pages := <-result
-		if pages.err != nil {
+		// After a change, wait for the other groups. Their responses have the positions for the next attempt.
+		if pages.err != nil && !errors.Is(pages.err, snapshot.ErrChanged) {
 			return pages
 		}
+		all.err = cmp.Or(all.err, pages.err)
 		all.cursors = append(all.cursors, pages.cursors...)
 		all.unread = append(all.unread, pages.unread...)
 	}

@@ -26,6 +26,9 @@ func (s *scanMerger) begin(ctx context.Context, shards []uint32) error {
 	if merged.err != nil {
 		return merged.err
 	}
+	if s.spec.mustBeShort && len(merged.unread) > 0 {
+		return errLongScan
+	}
 	// This comes first, because narrowing the range needs a heap whose cursors all have keys.
 	if err := s.readFirstPages(ctx, append(others, merged.unread...)); err != nil {
 		return err

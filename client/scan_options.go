@@ -36,6 +36,8 @@ type scanSpec struct {
 	// isOfLock is true if the prefix comes from the name of a lock, so that a * in it is no mistake.
 	isOfLock bool
 
+	// mustBeShort ends the scan with errLongScan if a group has more than a few keys of it.
+	mustBeShort bool
 	// given is the set of options that were passed.
 	given scanOptionSet
 	// hasLostOption is true if an option was nil, or a later one has replaced its value.
@@ -176,6 +178,11 @@ func (s *scanSpec) check() {
 // isUnbounded reports whether the range has all keys of the database.
 func (s *scanSpec) isUnbounded() bool {
 	return len(s.prefix)+len(s.end) == 0 && string(s.start) <= "\x00"
+}
+
+// contains reports whether a key is within the bounds of the scan.
+func (s *scanSpec) contains(key string) bool {
+	return strings.HasPrefix(key, string(s.prefix)) && key >= string(s.start) && (len(s.end) == 0 || key < string(s.end))
 }
 
 // precedes reports whether the scan returns key a before key b.

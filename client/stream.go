@@ -20,7 +20,7 @@ type StreamEntry struct {
 }
 
 // Stream returns the stream in a key. Nothing is sent. If the key does not exist, the stream is empty, and the
-// first Add creates it. The options are for Range and Len.
+// first Add creates it. The options are for Range, Len and LastID.
 func (c *Client) Stream(key string, options ...ReadOption) Stream {
 	return Stream{newCollection(c, "Stream", key, options)}
 }
@@ -50,6 +50,19 @@ func (s Stream) Read(ctx context.Context, after string, limit int) ([]StreamEntr
 // Len returns the number of entries.
 func (s Stream) Len(ctx context.Context) (int64, error) {
 	return runAndConvert(ctx, s.collection, Reply.Int, "XLEN", s.key)
+}
+
+// LastID returns the ID of the last entry, or "0-0" if there is none. Read continues after it. In a [View], these are
+// exactly the entries that were added after its moment.
+func (s Stream) LastID(ctx context.Context) (string, error) {
+	entries, err := runAndConvert(ctx, s.collection, entriesOf, "XREVRANGE", s.key, "+", "-", "COUNT", 1)
+	switch {
+	case err != nil:
+		return "", err
+	case len(entries) == 0:
+		return "0-0", nil
+	}
+	return entries[0].ID, nil
 }
 
 // Trim removes the oldest entries until the stream has at most the given length. It returns how many it has removed.

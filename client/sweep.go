@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Count counts the keys that a Scan with the same options would return, but it ignores Limit.
+// Count counts the keys that a Scan with the same options would return, as of one moment. It ignores Limit.
 func (c *Client) Count(ctx context.Context, options ...ScanOption) (uint64, error) {
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
@@ -19,7 +19,7 @@ func (c *Client) Count(ctx context.Context, options ...ScanOption) (uint64, erro
 	s, err := c.newSweep(ctx, spec)
 	var n uint64
 	if err == nil {
-		n, err = s.count(ctx)
+		n, err = s.countTogether(ctx)
 	}
 	if err != nil {
 		return 0, fmt.Errorf("count: %w", err)
@@ -46,6 +46,22 @@ func (c *Client) newSweep(ctx context.Context, spec scanSpec) (*sweep, error) {
 	spec.reverse = false // The direction has only decided on which side of After the range lies.
 	shards, err := spec.shards(m)
 	return &sweep{client: c, spec: spec, shardMap: m, shards: shards}, err
+}
+
+// countTogether is count as of one moment, unless the options say otherwise.
+func (s *sweep) countTogether(ctx context.Context) (total uint64, err error) {
+	c := s.client
+	if !needsSnapshot(c, s.shardMap, s.spec.readOptions) {
+		return s.count(ctx)
+	}
+	err = readTogether(ctx, c, scopeOf(c, &s.spec, s.shards), func(at *Client) error {
+		inSnapshot, err := at.newSweep(ctx, s.spec)
+		if err == nil {
+			total, err = inSnapshot.count(ctx)
+		}
+		return err
+	})
+	return total, err
 }
 
 func (s *sweep) count(ctx context.Context) (total uint64, err error) {

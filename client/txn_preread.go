@@ -200,6 +200,9 @@ func (c *Client) readAll(ctx context.Context, gets []*flotillav1.Op) ([]*flotill
 
 // doGets is like do, but checks that the response has a result for each operation.
 func (c *Client) doGets(ctx context.Context, request *flotillav1.Request) (*flotillav1.Response, error) {
+	if c.snapshot != nil {
+		return getInSnapshot(ctx, c, request)
+	}
 	response, err := c.do(ctx, request)
 	if err == nil && len(response.GetResults()) != len(request.Ops) {
 		return nil, fmt.Errorf("%w: got %d results for %d operations", ErrInternal, len(response.GetResults()), len(request.Ops))

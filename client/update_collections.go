@@ -17,7 +17,7 @@ type TxHash struct {
 // ErrWrongType, Update returns its error and changes nothing. Writes copy their arguments.
 //
 // A read takes one or two requests, and sees the earlier writes of the transaction. Another client's write is a conflict only if
-// it changes the result. Each read, and the commit, repeats the earlier reads of collections, so keep them few and small.
+// it changes the result. Each read, and the commit, repeats earlier reads of collections, so keep them small.
 // After an error other than ErrNotFound and ErrWrongType the attempt has failed, and the function should return that
 // error.
 func (tx *Tx) Hash(key string) TxHash { return TxHash{tx, Hash{tx.collection(key)}} }

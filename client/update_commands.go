@@ -99,11 +99,9 @@ func (tx *Tx) observe(op Op) (Reply, error) {
 	if tx.err != nil {
 		return Reply{}, tx.err
 	}
-	k := tx.keyState(op.key)
-	k.isObserved = true
 	tx.turns.beginRead()
 	defer tx.turns.startClock()
-	result, err := tx.rehearse(&txStep{op: op, awaitsReply: true})
+	result, err := tx.readStep(&txStep{op: op, awaitsReply: true})
 	if err != nil {
 		tx.err = op.wrapError(err)
 		return Reply{}, tx.err
@@ -117,9 +115,44 @@ func (tx *Tx) observe(op Op) (Reply, error) {
 	}
 	if !op.wire.GetRun().Reads && !r.IsNull() {
 		tx.hasWrites = true
-		k.isChangedByCommand = true
+		tx.keys[op.key].isChangedByCommand = true
 	}
 	return r, nil
+}
+
+// readStep returns the result of a command, as of the moment of the earlier reads.
+func (tx *Tx) readStep(next *txStep) (*flotillav1.Result, error) {
+	enterView := tx.enterViewIfLarge
+	if len(tx.ranges) > 0 { // A dry run cannot compare them.
+		enterView = tx.enterView
+	}
+	if err := enterView(); err != nil {
+		return nil, err
+	}
+	tx.keyState(next.op.key).isObserved = true
+	tx.view.readCount++
+	if tx.view.client != nil {
+		return tx.rehearseInView(next.op.key, next)
+	}
+	return tx.rehearse(next)
+}
+
+// rehearseInView is rehearse for the steps of one key, in the attempt's view.
+func (tx *Tx) rehearseInView(key string, next *txStep) (*flotillav1.Result, error) {
+	var steps []txStep
+	for _, step := range tx.steps {
+		if step.op.key == key {
+			steps = append(steps, step)
+		}
+	}
+	if next != nil {
+		steps = append(steps, *next)
+	}
+	results, err := tx.runSteps(tx.view.client, steps, nil, true /* isDryRun */)
+	if err != nil {
+		return nil, err
+	}
+	return results[len(results)-1], nil
 }
 
 // getAfterCommand is Get for a key that a command may have turned into a collection, or removed.
@@ -147,7 +180,7 @@ func (tx *Tx) rehearse(next *txStep, compares ...*flotillav1.Compare) (*flotilla
 		compares = append(compares, VersionIs(name, tx.keys[name].readResult.GetVersion()).wire)
 	}
 	during, afterwards := tx.splitChecks(steps[0].op.key, compares)
-	results, err := tx.runSteps(steps, during, true /* isDryRun */)
+	results, err := tx.runSteps(tx.client, steps, during, true /* isDryRun */)
 	if _, hasFailedWrite := errors.AsType[*CommandError](err); err == nil || hasFailedWrite {
 		err = cmp.Or(tx.checkVersions(afterwards), err)
 	}
@@ -199,7 +232,7 @@ func (tx *Tx) commitCommands(versionChecks []*flotillav1.Compare) error {
 	}
 	switch {
 	case tx.hasWrites:
-		_, err = tx.runSteps(tx.steps, slices.Concat(conditionChecks, versionChecks), false /* isDryRun */)
+		_, err = tx.runSteps(tx.client, tx.steps, slices.Concat(conditionChecks, versionChecks), false /* isDryRun */)
 	case len(conditionChecks) > 0:
 		_, err = tx.rehearse(nil, conditionChecks...)
 	}
@@ -217,7 +250,7 @@ func (tx *Tx) commitCommands(versionChecks []*flotillav1.Compare) error {
 
 // runSteps runs steps in one request, and returns a result for each. If a read is no longer current, the error is
 // errConflict. If a write fails, the error is that of its command.
-func (tx *Tx) runSteps(steps []txStep, compares []*flotillav1.Compare, isDryRun bool) ([]*flotillav1.Result, error) {
+func (tx *Tx) runSteps(at *Client, steps []txStep, compares []*flotillav1.Compare, isDryRun bool) ([]*flotillav1.Result, error) {
 	q := &flotillav1.Request{Compares: compares, Ops: make([]*flotillav1.Op, len(steps)), GraceMs: stepsGraceMs}
 	for i, step := range steps {
 		var err error
@@ -225,7 +258,7 @@ func (tx *Tx) runSteps(steps []txStep, compares []*flotillav1.Compare, isDryRun 
 			return nil, err
 		}
 	}
-	response, err := tx.client.do(tx.ctx, q)
+	response, err := at.do(tx.ctx, q)
 	if err != nil {
 		return nil, err
 	}

@@ -33,6 +33,7 @@ func (n *Node) concerns() []*flotillav1.Concern {
 		concern.Other.Warnings(n.gossip.SplitWarnings(n.view.Self(), n.transport.Alive)...),
 		concern.Other.Warnings(n.security.Warnings()...),
 		concern.Other.Warnings(n.newerUsers.Warnings()...),
+		concern.Other.Warnings(shardkv.ViewWarnings(n.kv)...),
 		concern.ShardQuarantined.Problems(shardkv.Migration{Server: n.kv}.QuarantinedShards()...),
 		concern.MoveHeld.Warnings(n.kv.HeldMoves()...),
 		concern.CompactionsBehind.Warnings(vitals.CompactionWarnings(n.stores.states.Stats, n.stores.states.WriteRate())...),

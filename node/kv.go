@@ -71,6 +71,7 @@ func (n *Node) kvOptions() shardkv.Options {
 
 		Pacer:          n.pacer,
 		LacksDiskSpace: func() bool { return n.stores.diskSpace.LacksRoom(n.stores.states) },
+		ViewsLackDisk:  func() bool { return n.stores.diskSpace.PinsCrowdOutWrites(n.stores.states) },
 		OtherNodes:     n.view.OtherNodes,
 		IsMoveHeld:     n.view.IsMoveHeld,
 		MovePaused:     n.metrics.MovePaused,

@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/views"
 )
 
 // response converts an answer of the group's leader.Group to its wire form.
@@ -183,6 +184,9 @@ func (s *Server) notLeader(id raft.GroupID, member raft.Member) *flotillav1.Resp
 // the client retries until this replica has transferred its leadership or is repaired. The
 // store logs the damage itself.
 func (g *group) readFailed(shard shardmap.ShardID, err error) *flotillav1.Response {
+	if lost, found := errors.AsType[views.LostError](err); found {
+		return viewLost(g.server, lost)
+	}
 	if quarantine, found := errors.AsType[machine.QuarantineError](err); found {
 		return requests.EncodeAnswer(machine.RefuseQuarantined(quarantine.Shard), 0)
 	}

@@ -19,8 +19,10 @@ import (
 // commitAcross commits a batch that has read keys of other groups.
 func (b *batchRun) commitAcross(entry *machine.ProgramBatch, finished []*batches.Program) {
 	hasWrites := slices.ContainsFunc(entry.Parts, func(p machine.TxnPart) bool { return len(p.Ops) > 0 })
+	ranges := rangesOf(finished)
+	needsTxn := hasWrites || len(ranges) > 0
 	switch {
-	case !hasWrites && b.ShouldRestartOnSnapshot():
+	case !needsTxn && b.ShouldRestartOnSnapshot():
 		// The batch has only read, but from cached or separately fetched values. Run it again on values that are
 		// all read as of one time. It may then need no locks.
 		for _, p := range finished {
@@ -28,7 +30,7 @@ func (b *batchRun) commitAcross(entry *machine.ProgramBatch, finished []*batches
 		}
 		b.RestartOnSnapshot(b.rewindPrograms(finished))
 		b.start()
-	case !hasWrites && !b.MixesSnapshots:
+	case !needsTxn && !b.MixesSnapshots:
 		// All keys were read at the same time, so nothing has to be compared. Only the programs' sequence numbers
 		// are left to record.
 		entry.Parts = nil
@@ -37,6 +39,11 @@ func (b *batchRun) commitAcross(entry *machine.ProgramBatch, finished []*batches
 		b.CompareContents(entry)
 		b.beginCommit(finished)
 		q := toTxnRequest(entry)
+		for _, part := range ranges {
+			c := part.Compares[0]
+			bounds := &flotillav1.Compare_Range{Shard: uint64(part.Shard), Start: c.Span.Start, End: c.Span.End, Prefix: c.Span.Prefix}
+			q.Compares = append(q.Compares, &flotillav1.Compare{Target: flotillav1.Compare_COUNT, Range: bounds, Version: c.Version})
+		}
 		q.Ticket = b.fences.ticketFor(b.group.server, entry)
 		b.group.server.options.Send(q, func(a *flotillav1.Response, err error) {
 			b.cacheRemoteKeys(err == nil && a.GetCompared())
@@ -51,6 +58,14 @@ func (b *batchRun) commitAcross(entry *machine.ProgramBatch, finished []*batches
 			b.end(finished, ran)
 		})
 	}
+}
+
+// rangesOf returns the ranges that the commit of some programs has to compare. A program that has any runs alone.
+func rangesOf(finished []*batches.Program) []machine.TxnPart {
+	if len(finished) != 1 || finished[0].IsRefused() || !finished[0].Answer.Compared {
+		return nil
+	}
+	return finished[0].Ranges
 }
 
 // cacheRemoteKeys updates the node's cache for the keys of other groups that the batch has used. After a failed commit

@@ -98,7 +98,7 @@ func (b *batchRun) run() {
 		}
 	case b.isPermanentlyRefused(result.DonePrograms):
 		b.commitLocally(new(machine.ProgramBatch), result.DonePrograms) // Propose nothing. During an import the group would refuse an entry without one of the import's sessions.
-	case len(result.DonePrograms) > 0 && b.Fetched != nil:
+	case len(result.DonePrograms) > 0 && (b.Fetched != nil || len(rangesOf(result.DonePrograms)) > 0):
 		b.commitAcross(result.Entry, result.DonePrograms)
 	default:
 		result.Entry.Basis = keys.basis

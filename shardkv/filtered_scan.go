@@ -127,6 +127,10 @@ func (f *filteredScan) onResponse(r *flotillav1.Response) {
 		f.call.answer(r)
 		return
 	}
+	if s := f.nextStep.Snapshot; s != nil && s.Since == 0 {
+		// The further steps must see what the first has seen.
+		s.Group, s.Since = f.nextStep.Group, r.Position
+	}
 	if f.merges() && !f.keepScannedShards(r) {
 		f.begin(flotillav1.FurtherShards_MERGE_NEVER)
 		return

@@ -101,6 +101,9 @@ type Options struct {
 	// LacksDiskSpace reports whether the disk is nearly full, or the old files that snapshots and views keep take too much of
 	// it. Backups and scans of moving shards keep such files until they end, so they then no longer pause. It may be nil.
 	LacksDiskSpace func() bool
+	// ViewsLackDisk reports whether those old files may soon make the node refuse writes. It then drops the oldest view of
+	// a client. It may be nil.
+	ViewsLackDisk func() bool
 	// OtherNodes returns the other nodes that have a replica of a group. It must be set if Pacer is.
 	OtherNodes func(raft.GroupID) []raft.NodeID
 	// Cores decides how many goroutines answer reads. Zero means GOMAXPROCS.
@@ -163,5 +166,7 @@ func (o *Options) sharding() shardmap.Sharding {
 	}
 	return s
 }
+
+func (o *Options) viewsLackDisk() bool { return o.ViewsLackDisk != nil && o.ViewsLackDisk() }
 
 func (o *Options) lacksDiskSpace() bool { return o.LacksDiskSpace != nil && o.LacksDiskSpace() }

@@ -44,6 +44,7 @@ type Stats struct {
 	LockWaiting int
 
 	Scans ScanStats
+	Views ViewStats
 
 	// BackedUp is the time of the last complete backup in Unix milliseconds. If the groups on this
 	// node differ, it is the oldest of their times. It is 0 if none of them has a backup.
@@ -74,6 +75,7 @@ func (s *Server) Stats() Stats {
 		TxnsAborted:      s.stats.txnsAborted.Load(),
 		LockWaits:        s.stats.lockWaits.Load(),
 		Scans:            s.scans.stats(),
+		Views:            s.views.Stats(),
 	}
 	oldestBackupAt := int64(math.MaxInt64)
 	s.groups.Range(func(_, g any) bool {

@@ -4,6 +4,7 @@ import (
 	"sync"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -181,16 +182,25 @@ func (g *group) send(m leader.Message) {
 	txn := &flotillav1.Txn{Step: flotillav1.Txn_ASK, Home: number}
 	if m.Verdict != machine.VerdictNone {
 		verdict := flotillav1.Txn_Verdict(m.Verdict)
-		txn = &flotillav1.Txn{Step: flotillav1.Txn_RESOLVE, Participant: number, Verdict: verdict}
+		txn = &flotillav1.Txn{Step: flotillav1.Txn_RESOLVE, Participant: number, Verdict: verdict, DecidedAt: m.DecidedAt}
 	}
 	q := &flotillav1.Request{Shard: number.Shard, TimeoutMs: messageTimeoutMs, Moment: m.Moment, Txn: txn}
 	g.server.options.Send(q, func(r *flotillav1.Response, err error) {
 		in := leader.ReplyReceived{Message: m}
 		if err == nil && r != nil && r.Code == flotillav1.Code_OK {
 			in.Reply = &leader.Reply{Verdict: machine.Verdict(r.Verdict), Results: r.Results, Moment: r.Moment}
+			in.Reply.DecidedAt = g.acceptDecidedAt(r.DecidedAt)
 		}
 		g.step(in)
 	})
+}
+
+// acceptDecidedAt returns the moment of a decision for a Resolve, or 0 if a replica might not understand that.
+func (g *group) acceptDecidedAt(moment int64) int64 {
+	if g.machine.level.Load() < protocol.Level9 {
+		return 0
+	}
+	return moment
 }
 
 // replicaState tells the leader the replica's current state. It implements leader.Replica.

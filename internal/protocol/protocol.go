@@ -90,7 +90,7 @@ const (
 	Level8 = 8
 	// Level9 brings
 	//   - transactions that change nothing if one of their operations fails
-	//   - a MultiGet that reads one moment
+	//   - views, and reads of many keys that see one moment, and transactions that compare ranges
 	//   - fewer groups, whose number changes rarely
 	//   - virtual etcds that no write or clear of a client can change
 	//   - writes that take a hash for absent if all its fields have expired

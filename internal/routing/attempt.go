@@ -43,18 +43,24 @@ type message struct {
 // send starts an attempt at the group that is believed to serve the call's shard. A pinned call is a step of a transaction
 // that must reach one particular group, so it fails with MOVED if the shard has left that group.
 func (r *Router) send(now time.Time, c *Call) {
-	c.attempt.group = r.routes.owner(c.shard)
+	c.attempt.group = r.groupOf(c)
 	if c.isPinned() && c.attempt.group != c.party.group {
 		r.handleFailure(now, c, Cause(flotillav1.Code_MOVED), detail{})
 		return
 	}
-	g := r.routes.group(c.attempt.group)
-	if g == nil || len(g.members) == 0 {
+	var target Target
+	if g := r.routes.group(c.attempt.group); len(c.viewNodes()) > 0 {
+		target = SnapshotsOf(r).chooseViewNode(c)
+	} else if g != nil && len(g.members) > 0 {
+		target = r.choose(now, c, g)
+	} else {
 		r.routes.dropHint(c.shard)
+	}
+	if target.Addr == "" {
 		r.handleFailure(now, c, CauseNobody, detail{})
 		return
 	}
-	l := r.link(r.choose(now, c, g))
+	l := r.link(target)
 	c.attempt.link = l
 	switch {
 	case l.state == linkUp:
@@ -188,6 +194,7 @@ func (c *Call) message(timeout time.Duration, moment int64) *flotillav1.Request 
 	request.CommandOwners = q.GetCommandOwners()
 	request.ReplyBytes = c.replyLimit()
 	request.Txn = q.GetTxn()
+	request.Snapshot = q.GetSnapshot()
 	request.Times = q.GetTimes()
 	request.Moment = max(q.GetMoment(), moment)
 	if c.numbered {

@@ -96,8 +96,11 @@ type laneRole struct {
 	unqueued bool
 }
 
-// txnRole links a call to a transaction. At most one field is set.
+// txnRole links a call to a transaction. At most one of the pointers is set.
 type txnRole struct {
+	// HasFallback says that the caller has another way to read keys that keep changing and are too large to be locked.
+	// The call then fails with refusals.Changed, instead of trying until its deadline.
+	HasFallback bool
 	// txn is the transaction that executes a caller's call whose keys are in several shards.
 	txn *transaction
 	// party is set if the call is one request (a step) of a transaction. It describes the group that receives the
@@ -179,7 +182,8 @@ func (c *Call) needsNewNumber(p *flotillav1.Response) bool {
 
 // allowsAnyReplica reports whether a follower may answer.
 func (c *Call) allowsAnyReplica() bool {
-	return c.kind == kindRead && !c.history.needsLeader && (c.Request.GetFollower() || c.Request.GetConsistency() == flotillav1.Consistency_STALE)
+	isAskedFor := c.Request.GetFollower() || c.Request.GetConsistency() == flotillav1.Consistency_STALE
+	return len(c.viewNodes()) > 0 || (c.kind == kindRead && !c.history.needsLeader && isAskedFor)
 }
 
 // carrier returns the frame or bundle whose attempts carry the call, or nil.

@@ -136,5 +136,6 @@
 //	commit.go       Prepare, Decide and Resolve
 //	bundles.go      the request and the response of a bundle
 //	hotkeys.go      another home for transactions that queue for a key
+//	snapshots.go    requests for the nodes of a view, and the positions for checked reads
 //	multiread.go    reads of several shards; stalefetch.go says when their first phase may be stale
 package routing

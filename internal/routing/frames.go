@@ -83,7 +83,8 @@ func (c *Call) isPreframed() bool { return !c.internal && len(c.Request.GetFrame
 // mayJoinFrame reports whether a call may be offered to addToFrame. It must come from a caller, must be neither a
 // transaction nor urgent, must have no session of its own, and must not have been started before.
 func (c *Call) mayJoinFrame() bool {
-	return !c.internal && c.txn == nil && c.party == nil && !c.framing.mustNotJoin && !c.Urgent && !c.KeepsSession
+	return !c.internal && c.txn == nil && c.party == nil && !c.framing.mustNotJoin && !c.Urgent && !c.KeepsSession &&
+		c.Request.Snapshot == nil
 }
 
 // bytesInFrame is about how much room the call takes in a frame.

@@ -66,7 +66,8 @@ func (l *localReads) admit(now time.Time, a *attempt, m Target) bool {
 
 // localTarget returns the member that should answer a call as a local read, if there is one.
 func (r *Router) localTarget(now time.Time, c *Call, g *groupRoute) (Target, bool) {
-	if c.kind != kindRead || c.history.notLocal || c.history.needsLeader {
+	isStep := c.Request.GetSnapshot().GetStep() != flotillav1.Snapshot_READ
+	if c.kind != kindRead || c.history.notLocal || c.history.needsLeader || isStep {
 		return Target{}, false
 	}
 	if c.allowsAnyReplica() {

@@ -6,6 +6,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
+	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -15,7 +16,7 @@ import (
 // check catches them. A party is a group that is read, and a part is the request's share of one shard.
 //
 // Under constant writes this may never succeed, so after readAttemptsMax failed attempts the read locks the keys. If
-// the values are too large for a locking transaction, the read is retried until the deadline.
+// the values are too large for a locking transaction, the read is retried until the deadline; see Call.HasFallback.
 const readAttemptsMax = 3
 
 // msgKeysChanging is the error message of a large read that keeps conflicting with writes.
@@ -151,6 +152,9 @@ func (r *Router) handleReadResponse(now time.Time, c *Call, p *flotillav1.Respon
 		switch {
 		case s.repeats < readAttemptsMax:
 			r.startAttempt(now, t)
+		case s.bytes > limits.EntryResultBytesMax && t.call.HasFallback:
+			t.call.history.detail = detail{message: msgKeysChanging, kind: refusals.Changed}
+			r.finish(now, t.call, nil, r.failure(t.call, ReasonInvalid))
 		case s.bytes > limits.EntryResultBytesMax:
 			r.retryTxn(now, t, Cause(flotillav1.Code_BUSY), detail{message: msgKeysChanging})
 		default:

@@ -33,7 +33,7 @@ func appendTxnShards(dst []shardmap.ShardID, q *flotillav1.Request, sharding sha
 		dst = append(dst, shardmap.ShardID(program.GetShard()))
 	}
 	for _, c := range q.GetCompares() {
-		dst = append(dst, sharding.Shard(c.GetKey()))
+		dst = append(dst, wire.CompareShard(c, sharding))
 	}
 	for _, ops := range [2][]*flotillav1.Op{q.GetOps(), q.GetOtherwise()} {
 		for _, op := range ops {
@@ -77,7 +77,7 @@ func split(q *flotillav1.Request, shards []shardmap.ShardID, sharding shardmap.S
 		p.wire.Programs = append(p.wire.Programs, program)
 	}
 	for _, c := range q.GetCompares() {
-		p := partOf(sharding.Shard(c.GetKey()))
+		p := partOf(wire.CompareShard(c, sharding))
 		p.wire.Compares = append(p.wire.Compares, c)
 	}
 	for branch, ops := range [2][]*flotillav1.Op{q.GetOps(), q.GetOtherwise()} {

@@ -55,8 +55,7 @@ func hasRedisCommands(q *flotillav1.Request) bool {
 func (r *Router) homeShard(now time.Time, q *flotillav1.Request) (home shardmap.ShardID, spansGroups, ok bool) {
 	sharding := r.routes.sharding()
 	hasKey := false
-	visit := func(key []byte) {
-		s := sharding.Shard(key)
+	visit := func(s shardmap.ShardID) {
 		if !spansGroups && hasKey {
 			spansGroups = r.routes.owner(s) != r.routes.owner(home)
 		}
@@ -66,11 +65,11 @@ func (r *Router) homeShard(now time.Time, q *flotillav1.Request) (home shardmap.
 		}
 	}
 	for _, c := range q.GetCompares() {
-		visit(c.GetKey())
+		visit(wire.CompareShard(c, sharding))
 	}
 	for _, op := range q.GetOps() {
 		for key := range keyname.CommandKeys(op.GetRun()) {
-			visit(key)
+			visit(sharding.Shard(key))
 		}
 	}
 	if !hasKey {
@@ -130,8 +129,7 @@ func appendShards(dst []shardmap.ShardID, q *flotillav1.Request, sharding shardm
 // shard does not exist.
 func shardOf(q *flotillav1.Request, sharding shardmap.Sharding) (id shardmap.ShardID, ok bool) {
 	var hasKey, spansShards bool
-	visit := func(key []byte) {
-		s := sharding.Shard(key)
+	visit := func(s shardmap.ShardID) {
 		if hasKey && s != id {
 			spansShards = true
 		}
@@ -139,12 +137,12 @@ func shardOf(q *flotillav1.Request, sharding shardmap.Sharding) (id shardmap.Sha
 		hasKey = true
 	}
 	for _, c := range q.GetCompares() {
-		visit(c.GetKey())
+		visit(wire.CompareShard(c, sharding))
 	}
 	for _, ops := range [2][]*flotillav1.Op{q.GetOps(), q.GetOtherwise()} {
 		for _, op := range ops {
 			if key, ok := wire.OpKey(op); ok {
-				visit(key)
+				visit(sharding.Shard(key))
 			}
 		}
 	}

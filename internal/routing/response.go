@@ -23,6 +23,7 @@ func (r *Router) Response(now time.Time, p *flotillav1.Response) {
 		return
 	}
 	r.noteTransfer(now, c, p)
+	SnapshotsOf(r).learnPosition(c, p)
 	c.attempt.link.delay = 0
 	if c.needsNewNumber(p) {
 		r.finish(now, c, p, nil)

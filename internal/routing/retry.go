@@ -69,6 +69,7 @@ type history struct {
 	timeouts int
 	// delayed is true if a node has sent a sign of life during a failed attempt.
 	delayed bool
+	view    viewAttempts
 }
 
 // handleFailure decides what follows a failed attempt: the call ends, is redirected at once, or is retried after a backoff.
@@ -90,7 +91,7 @@ func (r *Router) handleFailure(now time.Time, c *Call, cause Cause, d detail) {
 	if d.kind == refusals.Damaged {
 		h.damageMessage = d.message
 	}
-	if r.localFailed(now, c, cause) {
+	if r.localFailed(now, c, cause) || SnapshotsOf(r).viewNodeFailed(now, c, cause, d) {
 		return
 	}
 	if rule.mayHaveEffect && c.kind == kindWrite {
@@ -170,7 +171,7 @@ func (r *Router) skipMember(c *Call) {
 // routeHasChanged reports whether the route now leads to another node than the one that
 // just failed. If so, the next attempt need not wait.
 func (r *Router) routeHasChanged(c *Call, next action) bool {
-	owner := r.routes.owner(c.shard)
+	owner := r.groupOf(c)
 	g := r.routes.group(owner)
 	if g == nil {
 		return false

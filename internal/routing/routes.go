@@ -63,6 +63,7 @@ type groupRoute struct {
 	questionAt    time.Time
 	// answeredAt is when a leader last responded.
 	answeredAt time.Time
+	position   Position
 	local      localReads
 	batchers   [frame.KindCount]batcher
 }

@@ -21,7 +21,8 @@ func (r *Router) admitSpread(now time.Time, c *Call) {
 	}
 	c.shard = c.laneShards[len(c.laneShards)-1]
 	group := r.routes.owner(c.shard)
-	if slices.ContainsFunc(c.laneShards, func(s shardmap.ShardID) bool { return r.routes.owner(s) != group }) {
+	// A snapshot has its own map.
+	if q.Snapshot == nil && slices.ContainsFunc(c.laneShards, func(s shardmap.ShardID) bool { return r.routes.owner(s) != group }) {
 		r.refuse(now, c, ReasonInvalid, "the keys of a spread request are in several groups")
 		return
 	}

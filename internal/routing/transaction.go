@@ -113,6 +113,9 @@ func (r *Router) admitTransaction(now time.Time, c *Call) {
 	case len(shards) == 0 || c.kind == kindOutcome:
 		r.refuse(now, c, ReasonInvalid, noShardMessage(c.Request.GetShard(), len(r.routes.owners)))
 		return
+	case c.Request.Snapshot != nil:
+		r.refuse(now, c, ReasonCrossShard, "a read of a snapshot must be spread if it has keys in several shards")
+		return
 	case c.KeepsSession:
 		r.refuse(now, c, ReasonCrossShard, "a transaction on several shards cannot keep the session of its caller")
 		return

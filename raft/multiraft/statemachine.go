@@ -44,6 +44,12 @@ type Prefacer interface {
 	Preface(stamp int64) (command []byte)
 }
 
+// BatchEnder may be implemented by a StateMachine that sometimes needs its state after a particular entry in the store.
+type BatchEnder interface {
+	// EndsBatch is called between two entries. If it returns true, the batch is committed before the second one.
+	EndsBatch() bool
+}
+
 // Applied is a command entry as it is passed to StateMachine.Apply.
 type Applied struct {
 	Index raft.Index
@@ -119,7 +125,7 @@ func (r *replica) applyEntries(entries []raft.Entry, s *applyScratch) error {
 func (r *replica) applyBatch(entries []raft.Entry, s *applyScratch) (n int, err error) {
 	b := r.state.NewBatch()
 	defer b.Close()
-	for n < len(entries) && (n == 0 || b.Bytes() < r.worker.h.opts.Limits.EffectBytes) {
+	for n < len(entries) && (n == 0 || r.mayContinue(b)) {
 		e := &entries[n]
 		if err := r.applyEntry(b, e, s); err != nil {
 			return n, fmt.Errorf("entry %d of term %d: %w", e.Index, e.Term, err)
@@ -134,6 +140,14 @@ func (r *replica) applyBatch(entries []raft.Entry, s *applyScratch) (n int, err 
 	}
 	r.machine.Committed(last.Index)
 	return n, nil
+}
+
+// mayContinue reports whether a batch may take another entry.
+func (r *replica) mayContinue(b *statestore.Batch) bool {
+	if ender, ok := r.machine.(BatchEnder); ok && ender.EndsBatch() {
+		return false
+	}
+	return b.Bytes() < r.worker.h.opts.Limits.EffectBytes
 }
 
 func (r *replica) applyEntry(b *statestore.Batch, e *raft.Entry, s *applyScratch) error {

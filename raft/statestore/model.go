@@ -375,6 +375,8 @@ func (v modelView) newIter(lo, hi []byte) (rawIter, error) {
 	return &modelIter{engine: v.engine, tree: v.tree.Clone(), lo: lo, hi: hi}, nil
 }
 
+func (v modelView) fork() (rawView, error) { return modelView{v.engine, v.tree.Clone()}, nil }
+
 func (v modelView) close() error { return nil }
 
 type modelInstall struct {

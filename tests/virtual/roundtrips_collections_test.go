@@ -44,6 +44,7 @@ var collectionTrips = []tripRow{
 	{"SortedSet.Score", 1, 2, given("ZADD $a 1 m", func(l *tripLab) { l.ok(l.kv.SortedSet(l.a).Score(l.ctx, "m")) })},
 
 	{"Stream.Add", 1, 2, func(l *tripLab) { l.ok(l.kv.Stream(l.a).Add(l.ctx, map[string][]byte{"f": nil})) }},
+	{"Stream.LastID", 1, 2, func(l *tripLab) { l.ok(l.kv.Stream(l.a).LastID(l.ctx)) }},
 	{"Stream.Len", 1, 2, func(l *tripLab) { l.ok(l.kv.Stream(l.a).Len(l.ctx)) }},
 	{"Stream.Range", 1, 2, func(l *tripLab) { l.ok(l.kv.Stream(l.a).Range(l.ctx, "-", "+", 10)) }},
 	{"Stream.Read", 1, 2, given("XADD $a 1 f 1", func(l *tripLab) { l.ok(l.kv.Stream(l.a).Read(l.ctx, "0", 10)) })},

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
@@ -19,6 +20,11 @@ var scanTrips = []tripRow{
 	{"Client.Scan, 1,000 keys", 2, 4, withKeys(1000, scans(1000))},
 	{"Client.Scan, 20 of 1,000 keys", 1, 2, withKeys(1000, scans(20, client.Limit(20)))},
 	{"Client.Count, 1,000 keys", 1, 2, withKeys(1000, func(l *tripLab) { l.ok(l.kv.Count(l.ctx, client.Prefix(l.prefix))) })},
+	{"Client.View", 2, 4, func(l *tripLab) { l.ok(l.kv.View(l.ctx, func(*client.View) error { return nil })) }},
+	{"View.Get", 1, 1, inView(func(l *tripLab, v *client.View) { l.ok(v.Get(l.ctx, l.numberedKey(0))) })},
+	{"View.MultiGet", 1, 1, inView(func(l *tripLab, v *client.View) { l.ok(v.MultiGet(l.ctx, []string{l.a, l.b})) })},
+	{"View.Count", 2, 2, inView(func(l *tripLab, v *client.View) { l.ok(v.Count(l.ctx, client.Prefix(l.prefix))) })},
+	{"View.Scan", 2, 2, inView(func(l *tripLab, v *client.View) { l.ok(keysOfScan(v.Scan(l.ctx, client.Prefix(l.prefix)))) })},
 	{"Client.Clear, 100 keys", 2, 4, withKeys(100, func(l *tripLab) { l.ok(l.kv.Clear(l.ctx, client.Prefix(l.prefix))) })},
 	{"KEYS, 1,000 keys", 1, 1, withKeys(1000, sends("KEYS $p*"))},
 	{"SCAN, 10 keys", 2, 2, withKeys(10, sends("SCAN 0 MATCH $p* COUNT 100"))},
@@ -57,6 +63,17 @@ func withKeys(n int, run func(*tripLab)) func(*tripLab) {
 		l.begin()
 		run(l)
 	}
+}
+
+// inView returns an operation in a view that is open already.
+func inView(run func(*tripLab, *client.View)) func(*tripLab) {
+	return withKeys(10, func(l *tripLab) {
+		l.ok(l.kv.View(l.ctx, func(v *client.View) error {
+			l.began = time.Now()
+			run(l, v)
+			return nil
+		}))
+	})
 }
 
 func (l *tripLab) numberedKey(i int) string { return fmt.Sprintf("%s%05d", l.prefix, i) }

@@ -27,6 +27,8 @@ const (
 	ShardNotLost   = flotillav1.RefusalDetail_SHARD_NOT_LOST
 	Limited        = flotillav1.RefusalDetail_LIMITED
 	WrongType      = flotillav1.RefusalDetail_WRONG_TYPE
+	Changed        = flotillav1.RefusalDetail_CHANGED
+	ViewLost       = flotillav1.RefusalDetail_VIEW_LOST
 )
 
 // Detail returns the wire form of a kind without subjects.

@@ -1,6 +1,9 @@
 package wire
 
-import flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+import (
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
 
 // Kind is a kind of operation.
 type Kind struct {
@@ -88,4 +91,12 @@ func IsWrite(op *flotillav1.Op) bool {
 func IsCheckedCommand(op *flotillav1.Op) bool {
 	run := op.GetRun()
 	return run.GetMustSucceed() || run.GetDryRun() || len(run.GetReplyDigest()) > 0
+}
+
+// CompareShard returns the shard of a compare's key or range. A group refuses a range whose shard does not exist.
+func CompareShard(c *flotillav1.Compare, sharding shardmap.Sharding) shardmap.ShardID {
+	if r := c.GetRange(); r != nil {
+		return shardmap.ShardID(r.Shard % uint64(sharding.Shards))
+	}
+	return sharding.Shard(c.GetKey())
 }

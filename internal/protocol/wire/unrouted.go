@@ -40,6 +40,8 @@ func CheckUnrouted(q *flotillav1.Request) (err error) {
 		return err
 	case slices.ContainsFunc(q.GetOps(), isForOneShard), slices.ContainsFunc(q.GetOtherwise(), isForOneShard):
 		return errors.New("a scan without a group cannot have by_shard or place_before")
+	case slices.ContainsFunc(q.GetCompares(), func(c *flotillav1.Compare) bool { return c.GetRange() != nil }):
+		return errors.New("a request without a group cannot compare a range")
 	case q.GetSession() != nil:
 		return checkSession(q.GetSession())
 	}

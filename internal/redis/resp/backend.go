@@ -6,6 +6,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
+	"github.com/flotilla-kv/flotilla/internal/keys/snapshot"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -42,6 +43,8 @@ type Lane interface {
 	// A request may be a Request.Frame: small commands that are encoded together, and that the lane joins with those of
 	// other connections. The response to a frame is valid only until done returns.
 	Submit(req *flotillav1.Request, done func(*flotillav1.Response, error))
+	// ReadTogether calls the function read until all its requests have seen one moment; see nodeapi.Lane.
+	ReadTogether(timeout time.Duration, scope snapshot.Scope, read func(*snapshot.Snapshot) error) error
 	// SetSerial says that the caller orders its requests itself. It must be called before the first Submit.
 	SetSerial()
 }

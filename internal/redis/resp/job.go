@@ -51,6 +51,8 @@ type job struct {
 	mayHaveRun bool
 	// hasMetOutage is true if the last call of runRequests has failed only because shards are unavailable for now.
 	hasMetOutage bool
+	// snapshotErr is set if a step has failed because of its snapshot; see scanTogether.
+	snapshotErr error
 
 	// pendingExec is the transaction to push. EXEC sets it and the following fields.
 	pendingExec *execBuilder

@@ -1,7 +1,11 @@
 package resp
 
 import (
+	"cmp"
+	"errors"
 	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
@@ -10,7 +14,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/glob"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
+	"github.com/flotilla-kv/flotilla/internal/keys/snapshot"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // Limits of commands on all shards.
@@ -82,9 +88,8 @@ func runKeys(j *job) {
 	var reserved reservation
 	defer reserved.release(j.c.owner)
 	rule := j.coverage()
-	ok := j.eachShard(rule, func(start []byte) *flotillav1.Op {
-		return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, Prefix: prefix, Limit: keysPerRequest, KeysOnly: true}}}
-	}, func(page *flotillav1.Result) bool {
+	scan := &flotillav1.Scan{Prefix: prefix, Limit: keysPerRequest, KeysOnly: true}
+	ok := j.scanTogether(rule, scan, func() { keys, size, heldBytes = nil, 0, 0 }, func(page *flotillav1.Result) bool {
 		for _, key := range j.keysOf(page) {
 			if glob.Match(pattern, key) && j.includesKey(rule, key) {
 				keys = append(keys, key)
@@ -102,15 +107,14 @@ func runKeys(j *job) {
 	}
 }
 
-// runDBSize counts shard by shard, so the result is not a snapshot. It counts only keys that the client may read.
+// runDBSize counts only keys that the client may read.
 func runDBSize(j *job) {
 	total := int64(0)
 	dbPrefix := keyname.InDatabase(j.c.session.database, nil)
 	u := j.c.mailbox.login.restrictedUser()
 	needsNames := u != nil && !u.ReadsDatabase(j.c.session.database)
-	ok := j.eachShard(j.coverage(), func(start []byte) *flotillav1.Op {
-		return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, Prefix: dbPrefix, KeysOnly: needsNames, CountOnly: !needsNames}}}
-	}, func(r *flotillav1.Result) bool {
+	scan := &flotillav1.Scan{Prefix: dbPrefix, KeysOnly: needsNames, CountOnly: !needsNames}
+	ok := j.scanTogether(j.coverage(), scan, func() { total = 0 }, func(r *flotillav1.Result) bool {
 		total += int64(r.GetCount()) - int64(len(r.GetPairs())-len(j.keysOf(r)))
 		return true
 	})
@@ -138,7 +142,8 @@ func runFlush(j *job) {
 	recorder := clearlog.RecorderOf(j.c.server.options.Clears)
 	recorder.RecordWhole(clears.Source{User: user, Host: host, Range: clears.Flush(j.c.session.database, j.is("flushall"))}, recorder.Begin())
 	j.mayHaveRun = false
-	ok := j.eachShard(allKeys, func([]byte) *flotillav1.Op {
+	covered, ok := j.shareOf(allKeys)
+	ok = ok && j.eachShard(covered, nil, func([]byte) *flotillav1.Op {
 		return &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: clearOp}}
 	}, func(*flotillav1.Result) bool { return true })
 	if ok {
@@ -157,16 +162,47 @@ type shardTask struct {
 	merges bool
 }
 
-// eachShard runs an operation on every shard that c covers, several at a time. If an operation stops before the last
-// key, eachShard resumes it from there. It ends early if the callback returns false.
-func (j *job) eachShard(c coverage, newOp func(start []byte) *flotillav1.Op, visit func(*flotillav1.Result) bool) bool {
+// errReplied ends a read whose job has its error reply.
+var errReplied = errors.New("the command has failed")
+
+// scanTogether scans the shards that c covers, as of one moment. It calls restart before each attempt.
+func (j *job) scanTogether(c coverage, scan *flotillav1.Scan, restart func(), visit func(*flotillav1.Result) bool) bool {
 	covered, ok := j.shareOf(c)
-	if !ok {
-		return false
+	if !ok || covered.first == covered.end {
+		return ok
+	}
+	scope := snapshot.Scope{Prefix: scan.Prefix}
+	for shard := covered.first; shard < covered.end && covered.end-covered.first < j.shards(); shard++ {
+		scope.Shards = append(scope.Shards, uint32(shard))
+	}
+	newOp := func(start []byte) *flotillav1.Op {
+		page := proto.CloneOf(scan)
+		page.Start = start
+		return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: page}}
 	}
 	receivedAt := j.c.pipe.arrival.ReceivedAt
 	defer func() { j.c.pipe.arrival.ReceivedAt = receivedAt }()
-	m := j.c.server.backend.Map()
+	err := j.c.pipe.lane.ReadTogether(j.c.server.options.RequestTimeout, scope, func(s *snapshot.Snapshot) error {
+		restart()
+		j.snapshotErr = nil
+		if j.eachShard(covered, s, newOp, visit) {
+			return nil
+		}
+		j.c.pipe.arrival.ReceivedAt = time.Now() // The next attempt gets the full timeout.
+		return cmp.Or(j.snapshotErr, errReplied)
+	})
+	if err != nil && !errors.Is(err, errReplied) {
+		j.fail(faultText(nil, err))
+	}
+	return err == nil
+}
+
+// eachShard runs an operation on every covered shard, several at a time. If an operation stops before the last key,
+// eachShard resumes it from there. It ends early if the callback returns false. s may be nil.
+func (j *job) eachShard(covered share, s *snapshot.Snapshot, newOp func(start []byte) *flotillav1.Op, visit func(*flotillav1.Result) bool) bool {
+	receivedAt := j.c.pipe.arrival.ReceivedAt
+	defer func() { j.c.pipe.arrival.ReceivedAt = receivedAt }()
+	m, ok := j.mapOf(s), true
 	isScan := newOp(nil).GetScan() != nil
 	var tasks []shardTask
 	rest := shardscan.SortByGroup(m, covered.first, covered.end)
@@ -188,7 +224,7 @@ func (j *job) eachShard(c coverage, newOp func(start []byte) *flotillav1.Op, vis
 		}
 		n := min(len(tasks), requestsAtOnce)
 		var unfinished []shardTask
-		unfinished, ok = j.runTasks(tasks[:n], newOp, visit)
+		unfinished, ok = j.runTasks(tasks[:n], s, newOp, visit)
 		tasks = append(tasks[n:], unfinished...)
 		// Each step gets the full timeout, because there may be many keys.
 		j.c.pipe.arrival.ReceivedAt = time.Now()
@@ -196,9 +232,17 @@ func (j *job) eachShard(c coverage, newOp func(start []byte) *flotillav1.Op, vis
 	return ok
 }
 
+// mapOf returns the map by which the requests of a snapshot are formed, or the newest one if s is nil.
+func (j *job) mapOf(s *snapshot.Snapshot) *shardmap.Map {
+	if s == nil {
+		return j.c.server.backend.Map()
+	}
+	return s.Map
+}
+
 // runTasks makes one request for each task, and returns the unfinished tasks.
 func (j *job) runTasks(
-	tasks []shardTask, newOp func(start []byte) *flotillav1.Op, visit func(*flotillav1.Result) bool,
+	tasks []shardTask, s *snapshot.Snapshot, newOp func(start []byte) *flotillav1.Op, visit func(*flotillav1.Result) bool,
 ) (unfinished []shardTask, ok bool) {
 	requests := make([]*flotillav1.Request, len(tasks))
 	for i, t := range tasks {
@@ -207,6 +251,9 @@ func (j *job) runTasks(
 			requests[i] = shardscan.AddMergedRun(request, t.shards, flotillav1.FurtherShards_MERGE_IF_ALL_FIT, shardscan.FewKeys(t.shards))
 		} else {
 			requests[i] = shardscan.AddRun(request, t.shards, int(request.Ops[0].GetScan().GetLimit()))
+		}
+		if j.snapshotErr = s.Mark(request); j.snapshotErr != nil {
+			return nil, false
 		}
 	}
 	responses, ok := j.runRequests(requests)
@@ -224,7 +271,7 @@ func (j *job) runTasks(
 				unfinished = append(unfinished, shardTask{shards: batch[page.Index:][:1], start: keyname.InDatabase(db, j.skipHidden(next))})
 			}
 		}
-		for _, run := range shardscan.Runs(j.c.server.backend.Map(), batch[shardsDone:]) {
+		for _, run := range shardscan.Runs(j.mapOf(s), batch[shardsDone:]) {
 			unfinished = append(unfinished, shardTask{shards: run})
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/snapshot"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
@@ -131,6 +132,10 @@ func (m *model) NewLane() Lane                   { return opsLane(m.Submit) }
 type opsLane func(*flotillav1.Request, func(*flotillav1.Response, error))
 
 func (opsLane) SetSerial() {}
+
+func (opsLane) ReadTogether(_ time.Duration, _ snapshot.Scope, read func(*snapshot.Snapshot) error) error {
+	return read(nil)
+}
 
 func (submit opsLane) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	if len(req.Frame) == 0 {

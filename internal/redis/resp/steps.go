@@ -9,6 +9,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
+	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -51,6 +52,7 @@ func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Respons
 		select {
 		case s := <-done:
 			fault = cmp.Or(fault, s.fault)
+			j.snapshotErr = cmp.Or(j.snapshotErr, s.snapshotErr)
 			j.mayHaveRun = j.mayHaveRun || s.fault == "" || leavesOutcomeOpen(s.fault)
 			size := s.resp.SizeVT()
 			totalBytes += size
@@ -99,6 +101,7 @@ func (j *job) reread(s *step) (fault string) {
 	s.start(replyLimitFor(s.droppedBytes))
 	select {
 	case <-s.done:
+		j.snapshotErr = s.snapshotErr
 		return s.fault
 	case <-j.c.gone:
 		return errGivenUp
@@ -119,11 +122,13 @@ func (j *job) awaitReplyMemory(size int) (_ *admit.Reservation, fault string) {
 
 // step is one request of runRequests.
 type step struct {
-	pipe    *pipe
-	attempt attempt
-	resp    *flotillav1.Response
-	fault   string
-	done    chan *step
+	// snapshotErr is set if the request has to be sent again with another snapshot.
+	snapshotErr error
+	pipe        *pipe
+	attempt     attempt
+	resp        *flotillav1.Response
+	fault       string
+	done        chan *step
 	// isScan is true for a request of SCAN, and isOutage if the fault may pass; see scanoutage.go.
 	isScan, isOutage bool
 	// offer is the response size limit from pool.offer. droppedBytes is the size of a response that was dropped.
@@ -157,6 +162,9 @@ func (s *step) answered(resp *flotillav1.Response, err error) {
 	}
 	s.resp = resp
 	s.fault = faultText(resp, err)
+	if kind := refusals.Of(err); kind == refusals.Changed || kind == refusals.ViewLost {
+		s.snapshotErr = err
+	}
 	s.isOutage = s.fault != "" && isOutage(s.pipe.cluster.backend.Map(), s.shards()[0], resp, err)
 	if s.fault == "" && len(resp.Results) != len(s.attempt.req.Ops) {
 		s.fault = errBadResponse

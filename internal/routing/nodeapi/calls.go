@@ -2,15 +2,18 @@ package nodeapi
 
 import (
 	"context"
+	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/snapshot"
 	"github.com/flotilla-kv/flotilla/internal/routing"
 )
 
 // Methods holds the unexported methods of a client that this package calls. They use database 0.
 type Methods struct {
-	Submit  func(request *flotillav1.Request, lane *routing.Lane, done func(*flotillav1.Response, error))
-	Forward func(ctx context.Context, request *flotillav1.Request) *flotillav1.Response
+	Submit       func(request *flotillav1.Request, lane *routing.Lane, done func(*flotillav1.Response, error))
+	Forward      func(ctx context.Context, request *flotillav1.Request) *flotillav1.Response
+	ReadTogether func(timeout time.Duration, lane *routing.Lane, scope snapshot.Scope, read func(*snapshot.Snapshot) error) error
 }
 
 // ClientField is embedded in client.Client.
@@ -43,6 +46,13 @@ func (l *Lane) SetSerial() { l.order.Serial = true }
 // Submit is like client.Client.Submit, but keeps the order of the lane. Concurrent calls have no order.
 func (l *Lane) Submit(request *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	l.client.Submit(request, &l.order, done)
+}
+
+// ReadTogether calls the function read until all its requests have seen one moment. The function must mark each with the
+// snapshot, which is nil below feature level 9, and return the error of a request that fails. The lane must be serial.
+// The timeout is for each of the other requests that this takes.
+func (l *Lane) ReadTogether(timeout time.Duration, scope snapshot.Scope, read func(*snapshot.Snapshot) error) error {
+	return l.client.ReadTogether(timeout, &l.order, scope, read)
 }
 
 // Forward runs a request of another program that names no group, and returns the response for that program. A node uses

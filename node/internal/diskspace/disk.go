@@ -62,6 +62,13 @@ func (d *Disk) PinsTooMuch(states *statestore.Store) bool {
 	return total > 0 && states.Stats().PinnedBytes > free/pinnedDivisor
 }
 
+// PinsCrowdOutWrites is like PinsTooMuch, but counts only the space that is left for new data.
+func (d *Disk) PinsCrowdOutWrites(states *statestore.Store) bool {
+	_, total := d.space.Size()
+	free, reserve := d.space.Free()
+	return total > 0 && states.Stats().PinnedBytes > (max(free, reserve)-reserve)/pinnedDivisor
+}
+
 // LacksRoom reports whether work that keeps old files of the state store should end as soon as it can.
 func (d *Disk) LacksRoom(states *statestore.Store) bool {
 	return d.Level() != disk.SpaceAmple || d.PinsTooMuch(states)

@@ -85,6 +85,12 @@ func statsSeries() []series {
 		func(s Stats) float64 { return s.Keys.SourceLag.Seconds() })
 	gauge("expiry_lag_seconds", "How long the oldest expired key on this node has waited for its removal; 0 if removal keeps up.",
 		func(s Stats) float64 { return s.Keys.ExpiryLag.Seconds() })
+	gauge("views", "Views of clients that this node keeps, including those of long scans.", func(s Stats) float64 { return float64(s.Keys.Views.Views) })
+	gauge("view_memory_bytes", "Memory that these views take; the limit is an eighth of the node's.",
+		func(s Stats) float64 { return float64(s.Keys.Views.Bytes) })
+	gauge("view_oldest_seconds", "Age of the oldest of these views.", func(s Stats) float64 { return s.Keys.Views.OldestAge.Seconds() })
+	count("views_dropped_total", "Views that this node has dropped for lack of memory or disk space.",
+		func(s Stats) uint64 { return s.Keys.Views.Dropped })
 	gauge("pubsub_channels", "Channels with subscribers on this node.", func(s Stats) float64 { return float64(s.PubSub.Channels + s.PubSub.ShardChannels) })
 	gauge("pubsub_patterns", "Patterns with subscribers on this node.", func(s Stats) float64 { return float64(s.PubSub.Patterns) })
 	count("pubsub_published_total", "Messages that clients of this node have published.", func(s Stats) uint64 { return s.PubSub.Published })

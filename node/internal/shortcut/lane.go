@@ -11,6 +11,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/keys/snapshot"
 	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
 	"github.com/flotilla-kv/flotilla/internal/protocol/localread"
 )
@@ -18,6 +19,7 @@ import (
 // RoutedLane sends a connection's requests the usual way, through the router of the node's own client.
 type RoutedLane interface {
 	Submit(request *flotillav1.Request, done func(*flotillav1.Response, error))
+	ReadTogether(timeout time.Duration, scope snapshot.Scope, read func(*snapshot.Snapshot) error) error
 	SetSerial()
 }
 
@@ -39,6 +41,11 @@ func (r *Replicas) NewLane(routed RoutedLane) *Lane { return &Lane{replicas: r, 
 func (l *Lane) SetSerial() {
 	l.isSerial = true
 	l.routed.SetSerial()
+}
+
+// ReadTogether implements resp.Lane.
+func (l *Lane) ReadTogether(timeout time.Duration, scope snapshot.Scope, read func(*snapshot.Snapshot) error) error {
+	return l.routed.ReadTogether(timeout, scope, read)
 }
 
 // Submit starts a request, and calls done with its result. A read goes straight to the replica only if the caller orders its

@@ -8,6 +8,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/keys/snapshot"
 	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
 	"github.com/flotilla-kv/flotilla/internal/protocol/localread"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
@@ -72,6 +73,10 @@ func (w *world) Submit(q *flotillav1.Request, done func(*flotillav1.Response, er
 	w.atRouter = append(w.atRouter, pending{q, done})
 }
 func (w *world) SetSerial() {}
+
+func (w *world) ReadTogether(_ time.Duration, _ snapshot.Scope, read func(*snapshot.Snapshot) error) error {
+	return read(nil)
+}
 
 func frameOf(kind frame.Kind, shard uint32) *flotillav1.Request {
 	commands := frame.End(frame.Begin(nil, frame.Head{Kind: kind, Shard: shard}), 0)

@@ -51,7 +51,7 @@ func (b *Batch) expectsConflicts() bool {
 		if p.ConflictCount > 0 || p.IsContended {
 			return true
 		}
-		return len(p.Compares) > 0 && !b.IsImport
+		return len(p.Compares)+len(p.Ranges) > 0 && !b.IsImport
 	})
 }
 

@@ -32,6 +32,8 @@ type Message struct {
 	Verdict machine.Verdict
 	// Moment is the sender's hybrid logical clock.
 	Moment int64
+	// DecidedAt is set with Verdict; see machine.Decision.
+	DecidedAt int64
 
 	// participant is the recipient if the message carries a decision.
 	participant *participant
@@ -41,8 +43,9 @@ type Message struct {
 
 // Reply is the response to a Message.
 type Reply struct {
-	// Verdict is set in a reply from a home group.
-	Verdict machine.Verdict
+	// Verdict and DecidedAt are set in a reply from a home group.
+	Verdict   machine.Verdict
+	DecidedAt int64
 	// Results is set in a reply from a participant. It is opaque to this package.
 	Results any
 	// Moment is the replying group's hybrid logical clock.
@@ -166,7 +169,7 @@ func (g *Group) sendDecisions(checkAll bool) {
 			p := &d.participants[i]
 			if !p.hasConfirmed && !p.inFlight && !now.Before(p.nextSend) && tracker.silentShards.mayAsk(recipient.Shard) {
 				p.inFlight = true
-				g.send(Message{Number: recipient, Verdict: d.Verdict, participant: p})
+				g.send(Message{Number: recipient, Verdict: d.Verdict, DecidedAt: d.DecidedAt, participant: p})
 			}
 		}
 	}

@@ -235,7 +235,8 @@ const drainLockAgeMax = time.Second
 func (g *Group) drain(r *Request) {
 	for _, txn := range g.holdingTxns() {
 		isStuck := !txn.inDoubt.firstSeenAt.IsZero() && g.now.Time.Sub(txn.inDoubt.firstSeenAt) > drainLockAgeMax
-		if isStuck && slices.ContainsFunc(txn.Keys, func(k locks.Key) bool { return k.Shard == r.Shard }) {
+		hasSpan := slices.ContainsFunc(txn.Spans, func(s locks.Span) bool { return s.Shard == r.Shard })
+		if isStuck && (hasSpan || slices.ContainsFunc(txn.Keys, func(k locks.Key) bool { return k.Shard == r.Shard })) {
 			g.fail(r, g.refusalFor(&txn.holder))
 			return
 		}

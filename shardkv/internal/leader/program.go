@@ -29,6 +29,9 @@ type Program struct {
 	CrossesGroups bool
 	// MustRunAlone is true if the program must not share a batch.
 	MustRunAlone bool
+	// Ranges has the compares of spans, each in a part of its own. Only the commit evaluates them, as a transaction. Such a
+	// program must run alone, because the commit does not see what earlier programs of its batch write.
+	Ranges []machine.TxnPart
 	// ConflictCount counts the runs that have failed because of conflicting writes.
 	ConflictCount int
 	// Listings caches key listings by prefix. A conflict clears it.
@@ -186,12 +189,13 @@ func (g *Group) markIfCrossesGroups(p *Program) bool {
 	if p.CrossesGroups {
 		return false
 	}
-	p.CrossesGroups = slices.ContainsFunc(p.Keys, func(key []byte) bool {
-		shard := g.replica.ShardOf(key)
+	isElsewhere := func(shard shardmap.ShardID) bool {
 		owner := g.replica.Owner(shard)
 		// The shard map may not show yet that the shard has arrived here.
 		return owner != 0 && owner != g.id && !g.servesShard(shard)
-	})
+	}
+	p.CrossesGroups = slices.ContainsFunc(p.Keys, func(key []byte) bool { return isElsewhere(g.replica.ShardOf(key)) }) ||
+		slices.ContainsFunc(p.Ranges, func(r machine.TxnPart) bool { return isElsewhere(r.Shard) })
 	return p.CrossesGroups
 }
 
@@ -206,8 +210,7 @@ func (g *Group) becomeHome(r *Request) bool {
 	p := r.Program
 	home := g.id
 	homeShard := r.Shard
-	for _, key := range p.Keys {
-		shard := g.replica.ShardOf(key)
+	consider := func(shard shardmap.ShardID) {
 		owner := g.replica.Owner(shard)
 		if state, peer := g.replica.State(shard); state == machine.ShardHandedOff {
 			// The shard map may not show the move yet.
@@ -217,6 +220,12 @@ func (g *Group) becomeHome(r *Request) bool {
 			home = owner
 			homeShard = shard
 		}
+	}
+	for i := range p.Ranges {
+		consider(p.Ranges[i].Shard)
+	}
+	for _, key := range p.Keys {
+		consider(g.replica.ShardOf(key))
 		// Prefer a higher group that has recently run programs on this key. If two groups both ran programs on
 		// it, they would keep conflicting.
 		if lastHome, known := g.programs.homes.Find(key, g.now.Time); known && !p.IsReadOnly && g.replica.Owner(lastHome) > home {

@@ -34,12 +34,12 @@ type openTxn struct {
 }
 
 // openTxn returns the transaction with the given number, and creates it if necessary.
-func (g *Group) openTxn(number machine.TxnNumber, keys []locks.Key) *openTxn {
+func (g *Group) openTxn(number machine.TxnNumber, keys []locks.Key, spans []locks.Span) *openTxn {
 	txn := g.txns.byNumber[number]
 	if txn == nil {
 		txn = &openTxn{number: number}
 		txn.Owner.txn = txn
-		txn.Keys = keys
+		txn.Keys, txn.Spans = keys, spans
 		g.txns.byNumber[number] = txn
 	}
 	return txn
@@ -78,7 +78,7 @@ func (g *Group) transact(r *Request, command machine.Command) {
 	case *machine.AskVerdict:
 		if d := g.decisions.byHome[c.Home]; d != nil {
 			// A decision never changes, so it can be returned without a log entry.
-			g.answer(Answer{Request: r, Result: &machine.Answer{Verdict: d.Verdict, Moment: g.replica.Moment()}})
+			g.answer(Answer{Request: r, Result: &machine.Answer{Verdict: d.Verdict, DecidedAt: d.DecidedAt, Moment: g.replica.Moment()}})
 			return
 		}
 		r.state = proposed
@@ -116,7 +116,7 @@ func (g *Group) prepare(r *Request, c *machine.Prepare) {
 	default:
 		r.mode = locks.Lock
 		r.waiter = newWaiter(r, locks.Lock).addKeys(c.Parts)
-		txn = g.openTxn(txnNumberOf(c.Shard, c.Session), r.waiter.Keys)
+		txn = g.openTxn(txnNumberOf(c.Shard, c.Session), r.waiter.Keys, r.waiter.Spans)
 		txn.prepare = r
 		txn.arrivedAt = g.now.Time
 		txn.inDoubt.grace = r.Txn.Grace
@@ -228,7 +228,8 @@ func (g *Group) onCommitted(changes *machine.TxnChanges) {
 		// The leader that proposed the Prepare already tracks the transaction.
 		txn := g.txns.byNumber[intent.Number]
 		if txn == nil {
-			txn = g.openTxn(intent.Number, new(waiter).addKeys(intent.Parts).Keys)
+			w := new(waiter).addKeys(intent.Parts)
+			txn = g.openTxn(intent.Number, w.Keys, w.Spans)
 		}
 		g.lockTable.Hold(&txn.holder)
 		txn.intent = intent
@@ -253,7 +254,7 @@ func (g *Group) endTxn(txn *openTxn) {
 	delete(g.txns.byNumber, txn.number)
 	if g.isWaiting(txn) {
 		// A retry of the Prepare is queued at this leader, and needs a new holder.
-		retryTxn := g.openTxn(txn.number, txn.Keys)
+		retryTxn := g.openTxn(txn.number, txn.Keys, txn.Spans)
 		retryTxn.prepare = txn.prepare
 		txn.prepare.waiter.LockHolder = &retryTxn.holder
 	}

@@ -90,7 +90,8 @@ func (g *Group) isAnyHeld(parts []machine.TxnPart) bool {
 			if s != nil {
 				return !g.lockTable.IsHeldIn(locks.Span{Shard: shard, Span: *s})
 			}
-			return len(g.lockTable.HoldersOf(locks.Key{Shard: shard, Name: string(key)})) == 0
+			k := locks.Key{Shard: shard, Name: string(key)}
+			return len(g.lockTable.HoldersOf(k)) == 0 && !g.lockTable.IsInHeldSpan(k)
 		}) {
 			return true
 		}

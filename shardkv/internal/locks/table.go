@@ -24,6 +24,8 @@ type Span struct {
 
 func (s Span) contains(k Key) bool { return s.Shard == k.Shard && s.Contains([]byte(k.Name)) }
 
+func (s Span) overlaps(other Span) bool { return s.Shard == other.Shard && s.Overlaps(&other.Span) }
+
 // blocker is something that requests wait for: a holder, or an earlier request. A request waits for one
 // blocker at a time.
 type blocker[H, W any] struct {
@@ -38,6 +40,8 @@ type Holder[H, W any] struct {
 	// Owner is opaque data for the caller.
 	Owner H
 	Keys  []Key
+	// Spans are the ranges that a transaction has compared. They block all requests but Reads.
+	Spans []Span
 	// IsFence is true if the holder blocks only Writes. A fence protects a command that keeps failing because of them.
 	IsFence bool
 	// Ticket is not 0 for a full fence, which blocks all requests except those whose Waiter.Fence has the same ticket.
@@ -118,6 +122,8 @@ type Table[H, W any] struct {
 	keys map[Key]*queue[H, W]
 	// holders lists all holders, oldest first.
 	holders []*Holder[H, W]
+	// heldSpans has the spans of all holders, by shard.
+	heldSpans map[shardmap.ShardID][]heldSpan[H, W]
 	// spanWaiters lists the queued requests that have Spans, in the order of arrival.
 	spanWaiters  []*Waiter[H, W]
 	queued       map[*Waiter[H, W]]struct{}
@@ -136,7 +142,8 @@ type queue[H, W any] struct {
 
 // NewTable makes an empty table.
 func NewTable[H, W any]() Table[H, W] {
-	return Table[H, W]{keys: make(map[Key]*queue[H, W]), queued: make(map[*Waiter[H, W]]struct{})}
+	return Table[H, W]{keys: make(map[Key]*queue[H, W]), heldSpans: make(map[shardmap.ShardID][]heldSpan[H, W]),
+		queued: make(map[*Waiter[H, W]]struct{})}
 }
 
 // IsIdle reports whether there are neither holders nor requests.
@@ -277,6 +284,7 @@ func (t *Table[H, W]) Hold(h *Holder[H, W]) {
 		q := t.queueOf(k)
 		q.holders = append(q.holders, h)
 	}
+	t.holdSpans(h)
 }
 
 // TryAddKey adds k to the keys of h, unless another holder has it. It reports whether h now holds k.
@@ -319,6 +327,7 @@ func (t *Table[H, W]) Release(h *Holder[H, W]) (ready []*Waiter[H, W]) {
 	h.isReleasing = false
 	h.Committed = false
 	t.holders = Remove(t.holders, h)
+	t.releaseSpans(h)
 	for _, k := range h.Keys {
 		q := t.keys[k]
 		q.holders = Remove(q.holders, h)
@@ -350,9 +359,9 @@ func (t *Table[H, W]) WaitersOf(k Key) []*Waiter[H, W] {
 	return nil
 }
 
-// IsHeldIn reports whether a key in a span has a holder.
+// IsHeldIn reports whether a key in a span may have a holder.
 func (t *Table[H, W]) IsHeldIn(s Span) bool {
-	return slices.ContainsFunc(t.holders, func(h *Holder[H, W]) bool { return slices.ContainsFunc(h.Keys, s.contains) })
+	return len(t.heldSpans[s.Shard]) > 0 || slices.ContainsFunc(t.holders, func(h *Holder[H, W]) bool { return slices.ContainsFunc(h.Keys, s.contains) })
 }
 
 // assignArrival gives a request its position in the order of arrival, unless it has one.
@@ -477,12 +486,14 @@ func (t *Table[H, W]) blockerOf(w *Waiter[H, W]) *blocker[H, W] {
 			}
 		}
 	}
+	if h := t.holderOfSpanOver(w); h != nil {
+		return &h.blocker
+	}
 	if w.Mode != Lock {
 		return nil
 	}
 	for _, other := range t.spanWaiters {
-		overlaps := func(s Span) bool { return slices.ContainsFunc(w.Keys, s.contains) }
-		if other.arrivalNumber < w.arrivalNumber && !overtakes(other) && slices.ContainsFunc(other.Spans, overlaps) {
+		if other.arrivalNumber < w.arrivalNumber && !overtakes(other) && slices.ContainsFunc(other.Spans, w.touches) {
 			return &other.blocker
 		}
 	}

@@ -63,6 +63,8 @@ type Answer struct {
 	// ResultBytes is set for Prepare. It is an upper bound on the total size of the values in the participant's
 	// results.
 	ResultBytes uint64
+	// DecidedAt is set for AskVerdict; see Decision.DecidedAt. Replicas may differ in it.
+	DecidedAt int64
 }
 
 // Result is what one operation returns. Its exported fields are explained at the API's message flotillav1.Result.

@@ -130,6 +130,9 @@ func decodeBranches(d *decoder, compares []Compare, thenOps, otherwise []Op) ([]
 			c.Version = d.uint()
 		case compareValue, compareContent:
 			c.Value = d.bytes()
+		case compareCount:
+			c.Version = d.uint()
+			c.Span = &Span{Start: d.bytes(), End: d.bytes(), Prefix: d.bytes()}
 		default:
 			d.fail()
 		}

@@ -170,6 +170,9 @@ func encodeBranches(e *encoder, compares []Compare, thenOps, otherwise []Op) {
 			e.uint(c.Version)
 		case compareValue, compareContent:
 			e.bytes(c.Value)
+		case compareCount:
+			e.uint(c.Version)
+			c.Span.encode(e)
 		}
 	}
 	for _, ops := range [][]Op{thenOps, otherwise} {

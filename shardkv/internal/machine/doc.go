@@ -46,6 +46,7 @@
 //	flush.go, etcd_guard.go                                     what clears and writes must spare
 //	exactly_once.go, session.go, slot.go, watermark.go          sessions and their recorded answers
 //	txn.go, txn_parts.go, txn_lock.go                           transactions on several shards, and the keys that they lock
+//	txn_range.go                                                compares and locks of spans
 //	txn_command.go, txn_record.go                               their log entries and stored records
 //	program_batch.go                                            Redis programs that share an entry
 //	frame.go, frame_read.go, frame_programs.go                  frames of writes, of reads and of programs
@@ -61,7 +62,8 @@
 //	closed.go, standby.go                                       closing a group to clients, and holding its clock back
 //	digest.go, copy_digest.go, verification.go                  digests of copies
 //	moves_view.go                                               the group's moves as the drivers see them
-//	history.go, events.go, ring.go, selection.go                recent changes, for watches
+//	history*.go, events.go, ring.go, selection.go               recent changes, for watches and checked reads
+//	resolution.go                                               what Resolve writes, for the views of clients
 //	query.go, view.go, further_scan.go, read_state.go           reads from a view of the state
 //	read_limits.go                                              the limits of a page that a read returns
 //	merged_scan.go, name_cache.go, name_reader.go               one page for several shards, from the cache of names
@@ -363,8 +365,8 @@
 //
 //	write    shard uv | client 8 | birth v | seq uv | lowest uv (seq 0: not numbered)
 //	         | compares | ops | otherwise, each a uv count followed by that many of
-//	compare  target 1 (0 exists, 1 absent, 2 version, 3 value, 4 content) | key bytes
-//	         | version uv (target 2) | value bytes (target 3) | digest bytes (target 4)
+//	compare  target 1 (0 exists, 1 absent, 2 version, 3 value, 4 content, 5 count, from level 9 on) | key bytes
+//	         | version uv (2) | value bytes (3) | digest bytes (4) | count uv, and start, end, prefix bytes (5)
 //	op       from level 9 on: the byte 11 if it must succeed, and the byte 12 if it replaces an etcd | kind 1, followed by
 //	  1 get       key bytes | flags 1 (4 no value, 64 any type)
 //	  2 put       key bytes | value bytes | flags 1 (1 keep ttl, 2 previous, 32 typed, 128 shrinks) | type 1 (if typed)
@@ -403,7 +405,7 @@
 //	         | the byte 1, if it wants results (level 7)
 //	decide   shard uv | client 8 | birth v | seq uv | lowest uv | moment v
 //	         | verdict 1 (from level 9 on, plus 64 if ops fail elsewhere, 128 if otherwise does) | participants numbers | parts
-//	resolve  number of the prepare | verdict 1 | moment v
+//	resolve  number of the prepare | verdict 1 | moment v | from level 9 on, if known: by how much the decision is earlier v
 //	ask      number of the decide | moment v
 //	forget   numbers of decides | moment v
 //	settled  floor of the membership uv | from level 8 on: ID of the order uv

@@ -73,6 +73,10 @@ func (x *effects) find(key []byte) (r Record, exists bool, err error) {
 
 // compareHolds evaluates a compare of a write or transaction. Unlike holds, it does not find a lapsed hash.
 func (x *effects) compareHolds(c Compare) (holds bool, err error) {
+	if c.Span != nil {
+		holds, _, err = x.holdsCount(c)
+		return holds, err
+	}
 	r, exists, err := x.get(c.Key)
 	if err != nil {
 		return false, err

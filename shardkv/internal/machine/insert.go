@@ -116,7 +116,7 @@ func applyInsert(m *Machine, b *statestore.Batch, c *Insert) (*Answer, error) {
 }
 
 func (x *effects) insert(p *InsertPart) (InsertResult, error) {
-	if p.Root != nil && (x.target.locked(p.Name) || x.machine.wouldExpireEarly([]Op{{ExpireAt: p.Root.Expires}})) {
+	if p.Root != nil && (x.target.locked(p.Name) || x.target.isInLockedSpan(p.Name) || x.machine.wouldExpireEarly([]Op{{ExpireAt: p.Root.Expires}})) {
 		return InsertResult{Outcome: InsertBusy}, nil
 	}
 	old, exists, err := x.get(p.Name)

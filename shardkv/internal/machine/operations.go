@@ -108,7 +108,7 @@ func LevelOf(ops []Op) (level uint32) {
 // Level is the feature level that the write needs. It must not enter the log of a group with a lower
 // one, because replicas of older releases would apply it differently.
 func (w *Write) Level() uint32 {
-	level := max(LevelOf(w.Ops), LevelOf(w.Otherwise))
+	level := max(LevelOf(w.Ops), LevelOf(w.Otherwise), LevelOfCompares(w.Compares))
 	for i := range w.Compares {
 		switch {
 		case len(w.Compares[i].Value) > limits.ValueBytesMax:

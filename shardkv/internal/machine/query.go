@@ -150,6 +150,9 @@ func (r *QueryRun) fits() bool {
 
 // holdsForRead evaluates a compare on a key as a get would find it. until is when that key ends, or 0.
 func (v *shardView) holdsForRead(c Compare) (holds bool, until int64, err error) {
+	if c.Span != nil {
+		return v.holdsCount(c)
+	}
 	r, exists, err := v.get(c.Key)
 	if err != nil {
 		return false, 0, err

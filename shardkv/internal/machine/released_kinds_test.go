@@ -18,10 +18,11 @@ type kindSet map[string]bool
 
 // neverPinned lists what no entry with an effect can have.
 var neverPinned = kindSet{
-	"field Span.Reverse":   true, // It is not encoded.
-	"field Record.Version": true, // Insert does not encode it.
-	"field Close.DryRun":   true, // recordClosedGroups has it, but it changes nothing.
-	"machine.Verdict 0":    true, // Only answers have it.
+	"field Span.Reverse":       true, // It is not encoded.
+	"field Decision.DecidedAt": true, // Nor is this.
+	"field Record.Version":     true, // Insert does not encode it.
+	"field Close.DryRun":       true, // recordClosedGroups has it, but it changes nothing.
+	"machine.Verdict 0":        true, // Only answers have it.
 }
 
 // noteCommand adds what a command has, if it was applied successfully. An operation counts only if its result shows that.

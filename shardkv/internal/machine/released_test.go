@@ -236,6 +236,7 @@ var histories = []struct {
 	{"inserts", protocol.Level7, recordInserts},
 	{"rare states", protocol.Level7, recordRareStates},
 	{"trials", protocol.Level9, recordDryRuns},
+	{"ranges", protocol.Level9, recordRanges},
 }
 
 // TestReleasedBytes applies a fixed sequence of commands at each level, and compares all stored

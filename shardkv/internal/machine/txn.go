@@ -61,6 +61,9 @@ type Decision struct {
 	Home         TxnNumber
 	Verdict      Verdict
 	Participants []TxnNumber
+	// DecidedAt is the home's moment at the end of the deciding entry. It is not stored, and is 0 if this replica has not
+	// applied that entry since its start.
+	DecidedAt int64
 	// size is the stored size in bytes.
 	size int
 }
@@ -87,6 +90,8 @@ type txns struct {
 	intentBytes   int
 	decisionBytes int
 	changes       TxnChanges
+	// undated has the decisions of the current entry.
+	undated []*Decision
 }
 
 func (t *txns) reset() {
@@ -335,6 +340,7 @@ func (m *Machine) decide(b *statestore.Batch, c *Decide) (*Answer, error) {
 		decision := &Decision{Home: step, Verdict: verdict, Participants: c.Participants}
 		m.storeDecision(b, decision)
 		m.txns.changes.Decided = append(m.txns.changes.Decided, decision)
+		m.txns.undated = append(m.txns.undated, decision)
 	}
 	return a, m.recordAnswer(b, s, p.number, a)
 }
@@ -349,6 +355,8 @@ func (m *Machine) resolve(b *statestore.Batch, c *Resolve) (*Answer, error) {
 	if intent == nil {
 		return m.resolveWithoutIntent(b, c)
 	}
+	m.Resolutions.begin(b, intent, c, m.tracker.index)
+	defer m.Resolutions.end(b)
 	if c.Verdict == VerdictAborted {
 		if err := m.unlock(b, intent); err != nil {
 			return nil, err
@@ -453,7 +461,7 @@ func (m *Machine) askVerdict(b *statestore.Batch, home TxnNumber) (*Answer, erro
 		return refusal, nil
 	}
 	if d := m.txns.decisions[home]; d != nil {
-		return &Answer{Verdict: d.Verdict}, nil
+		return &Answer{Verdict: d.Verdict, DecidedAt: d.DecidedAt}, nil
 	}
 	a, err := m.closeStep(b, sh, home)
 	if err != nil || a.Refused != CodeOK {

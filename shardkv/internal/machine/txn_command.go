@@ -94,6 +94,8 @@ type Resolve struct {
 	Number  TxnNumber
 	Verdict Verdict
 	Moment  int64
+	// DecidedAt is Decision.DecidedAt. Only views use it. It must be 0 below level 9.
+	DecidedAt int64
 }
 
 // AskVerdict asks the home what was decided. If nothing was, it closes the number, so that the
@@ -268,8 +270,15 @@ func (c *Resolve) encode(e *encoder) {
 	c.Number.encode(e)
 	e.byte(byte(c.Verdict))
 	e.int(c.Moment)
+	if c.DecidedAt != 0 {
+		e.int(c.Moment - c.DecidedAt)
+	}
 }
 
 func decodeResolve(d *decoder) *Resolve {
-	return &Resolve{Number: decodeTxnNumber(d), Verdict: Verdict(d.byte()), Moment: d.int()}
+	c := &Resolve{Number: decodeTxnNumber(d), Verdict: Verdict(d.byte()), Moment: d.int()}
+	if len(d.b) > 0 {
+		c.DecidedAt = c.Moment - d.int()
+	}
+	return c
 }

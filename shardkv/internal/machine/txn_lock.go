@@ -30,6 +30,9 @@ func (sh *Shard) locked(key []byte) bool {
 // touchesLockedKey reports whether a write uses a locked key, either directly or through a span that it scans or
 // clears.
 func (sh *Shard) touchesLockedKey(compares []Compare, ops, otherwise []Op) bool {
+	if sh.writesInLockedSpan(ops) || sh.writesInLockedSpan(otherwise) {
+		return true
+	}
 	if len(sh.locks) == 0 {
 		return false
 	}
@@ -55,7 +58,9 @@ func (s *Span) Contains(key []byte) bool {
 // EachKey visits the keys that the part names. A key may come several times.
 func (p *TxnPart) EachKey(visit func(key []byte)) {
 	for i := range p.Compares {
-		visit(p.Compares[i].Key)
+		if p.Compares[i].Span == nil {
+			visit(p.Compares[i].Key)
+		}
 	}
 	for _, ops := range [...][]Op{p.Ops, p.Otherwise} {
 		for i := range ops {
@@ -67,7 +72,7 @@ func (p *TxnPart) EachKey(visit func(key []byte)) {
 // EachName visits each key and each range of a part. It stops and returns false as soon as visit returns false.
 func (p *TxnPart) EachName(visit func(key []byte, span *Span) bool) bool {
 	for i := range p.Compares {
-		if !visit(p.Compares[i].Key, nil) {
+		if !visit(p.Compares[i].Key, p.Compares[i].Span) {
 			return false
 		}
 	}
@@ -111,10 +116,12 @@ func (m *Machine) trackIntent(intent *Intent, restored bool) {
 		if sh.locks == nil {
 			sh.locks = make(map[string]bool)
 		}
-		if len(sh.locks) == 0 {
+		wasLocked := sh.Locked()
+		intent.Parts[i].EachKey(func(key []byte) { sh.locks[string(key)] = restored })
+		sh.lockSpans(intent.Number, &intent.Parts[i])
+		if sh.Locked() != wasLocked {
 			m.lockChangeShards = append(m.lockChangeShards, sh)
 		}
-		intent.Parts[i].EachKey(func(key []byte) { sh.locks[string(key)] = restored })
 	}
 }
 
@@ -125,6 +132,7 @@ func (m *Machine) unlock(b *statestore.Batch, intent *Intent) error {
 	m.txns.intentBytes -= intent.size
 	m.txns.changes.Resolved = append(m.txns.changes.Resolved, intent.Number)
 	for i := range intent.Parts {
+		m.shards[intent.Parts[i].Shard].unlockSpans(intent.Number)
 		if err := m.unlockPart(b, &intent.Parts[i]); err != nil {
 			return err
 		}
@@ -187,7 +195,7 @@ func (m *Machine) removeExpiredOfPart(b *statestore.Batch, sh *Shard, p *TxnPart
 // dropLocks removes a shard's parts from all intents, before its copy is deleted without a hand-off. The intents keep
 // their parts in other shards.
 func (m *Machine) dropLocks(b *statestore.Batch, sh *Shard) error {
-	if len(sh.locks) == 0 {
+	if len(sh.locks)+len(sh.spanLocks) == 0 {
 		return nil
 	}
 	for _, intent := range sortedIntents(m.txns.intents) {

@@ -69,6 +69,9 @@ type Attempt struct {
 	// ChecksClock is true if the read must not return a key that has expired by the clock. Keys expire by the group's time,
 	// which advances only with log entries and so lags behind the clock. The attempt then ends with Expired.
 	ChecksClock bool
+	// IsChecked is true for a checked read, and Since is then its position, or 0; see snapshot.go.
+	IsChecked bool
+	Since     raft.Index
 	// MayRead reports whether the caller has the right to see a key. If it is nil, the caller may see all keys.
 	MayRead func(key []byte) bool
 	// ReplyMemory limits the size of the results.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -53,6 +54,8 @@ type Source struct {
 	applied raft.Index
 	state   machine.GroupRecord
 	clock   int64
+	// isCut is true after TakeCut.
+	isCut bool
 	// err is set if the view cannot be read.
 	err error
 
@@ -67,9 +70,13 @@ type Source struct {
 
 // TakeView must be followed by Close. clock is the present by the group's clocks, in Unix milliseconds, or 0 if unknown.
 func (s *Source) TakeView(r *Replica, clock int64) {
-	s.replica = r
+	view, err := r.OpenView()
+	s.begin(r, view, err)
 	s.clock = clock
-	s.view, s.err = r.OpenView()
+}
+
+func (s *Source) begin(r *Replica, view *statestore.View, err error) {
+	s.replica, s.view, s.err = r, view, err
 	if s.err != nil {
 		return
 	}
@@ -100,8 +107,15 @@ func (s *Source) Answer(r Read, a Attempt) Outcome {
 	if refusal := s.state.Closed.RefuseRead(); refusal != nil {
 		return answered(refusal)
 	}
+	if a.IsChecked {
+		return s.answerChecked(r)
+	}
+	return s.answer(r)
+}
+
+func (s *Source) answer(r Read) Outcome {
 	outcome := s.refuse(r.run(s))
-	if outcome.Kind == Answered && a.ChecksClock && s.hasPassed(s.earliestExpiry) {
+	if outcome.Kind == Answered && s.attempt.ChecksClock && s.hasPassed(s.earliestExpiry) {
 		return Outcome{Kind: Expired}
 	}
 	return outcome
@@ -149,12 +163,12 @@ func (s *Source) open(shard shardmap.ShardID, keys *machine.Query, passes passin
 	switch {
 	case err != nil:
 		return c, failed(err)
-	case !s.state.Born || !record.State.Serves():
+	case !s.state.Born || !(record.State.Serves() || (s.isCut && record.State == machine.ShardHandedOff)):
 		return c, Outcome{Kind: notServed, shard: shard, peer: record.Peer}
 	case record.Quarantined && len(keys.Compares)+len(keys.Ops)+len(keys.Otherwise) > 0:
 		// A query without keys is a probe, which asks about the group.
 		return c, answered(machine.RefuseQuarantined(shard))
-	case isUnlocked:
+	case isUnlocked || s.isCut:
 		return c, Outcome{}
 	}
 	err = keys.EachLockedKey(s.view, c.Copy, func(key []byte) bool {
@@ -228,4 +242,29 @@ func (s *Source) refuse(o Outcome) Outcome {
 		return answered(machine.Refuse(machine.CodeUnavailable, "the group does not know its shards yet"))
 	}
 	return answered(machine.NotServed(s.replica.Group, o.shard, machine.ShardRecord{Peer: o.peer}))
+}
+
+// listShards responds with the shards that the group has in the view.
+func (s *Source) listShards() Outcome {
+	if !s.state.Born {
+		return Outcome{Kind: notServed}
+	}
+	shards := new(flotillav1.CutShards)
+	err := machine.EachShard(s.view, func(shard shardmap.ShardID, record machine.ShardRecord) {
+		move := func() *flotillav1.CutShards_Move {
+			return &flotillav1.CutShards_Move{Shard: uint32(shard), Id: uint64(record.Migration), Peer: uint64(record.Peer)}
+		}
+		switch {
+		case record.State.Serves():
+			shards.Served = append(shards.Served, uint32(shard))
+		case record.State == machine.ShardHandedOff:
+			shards.HandedOff = append(shards.HandedOff, move())
+		case record.State == machine.ShardImporting:
+			shards.Importing = append(shards.Importing, move())
+		}
+	})
+	if err != nil {
+		return failed(err)
+	}
+	return respond(&flotillav1.Response{CutShards: shards})
 }

@@ -46,6 +46,7 @@ func EncodeAnswer(a *machine.Answer, id uint64) *flotillav1.Response {
 	r.Moment = a.Moment
 	r.ResultBytes = a.ResultBytes
 	r.Undone = a.Undone
+	r.DecidedAt = a.DecidedAt
 	for i := range a.Failures {
 		f := &a.Failures[i]
 		r.Failures = append(r.Failures, &flotillav1.OpFailure{Otherwise: f.InOtherwise, Index: uint32(f.Index), Result: new(flotillav1.Result)})

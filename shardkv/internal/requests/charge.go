@@ -29,12 +29,17 @@ func Commands(all ...*flotillav1.Request) (sum int) {
 				n++
 			}
 		}
-		if n == 0 && q.GetTxn() == nil {
+		if n == 0 && q.GetTxn() == nil && !isFreeStep(q.GetSnapshot()) {
 			n = 1
 		}
 		sum += n
 	}
 	return sum
+}
+
+// isFreeStep reports whether a step of a snapshot is cheap, or was paid for by the HOLD at the leader.
+func isFreeStep(s *flotillav1.Snapshot) bool {
+	return s.GetStep() != flotillav1.Snapshot_READ && (s.Step != flotillav1.Snapshot_HOLD || s.Spare)
 }
 
 // isCharged reports whether a part of a transaction counts against the rate. A part of a READ is free if it has no keys,
@@ -98,8 +103,8 @@ type Exemption uint8
 const (
 	// NotExempt is for ordinary requests.
 	NotExempt Exemption = iota
-	// Free is for requests that cannot carry a command: probes, renewals of owners, and steps that only keep a transaction
-	// alive or end it.
+	// Free is for requests that cannot carry a command: probes, renewals of owners, steps that only keep a transaction
+	// alive or end it, and most steps of a snapshot.
 	Free
 	// LaterStep is for a step that claims to continue a transaction, and has operations.
 	LaterStep
@@ -116,7 +121,7 @@ func renewsLock(put *flotillav1.Put) bool {
 func ExemptionOf(user string, q *flotillav1.Request) Exemption {
 	txn := q.GetTxn()
 	switch {
-	case isProbe(q), q.GetWaitToken() != 0:
+	case isProbe(q), q.GetWaitToken() != 0, isFreeStep(q.GetSnapshot()):
 		return Free
 	case len(q.GetFrame())+len(q.GetCompares())+len(q.GetOtherwise())+len(q.GetPrograms()) > 0:
 		return NotExempt

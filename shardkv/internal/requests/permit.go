@@ -64,6 +64,12 @@ func NeedsFilter(u *access.User, q *flotillav1.Request) bool {
 
 func permitAll(u *access.User, compares []*flotillav1.Compare, branches ...[]*flotillav1.Op) *access.Refusal {
 	for _, c := range compares {
+		if r := c.GetRange(); r != nil {
+			if refusal := permitRange(u, r.Start, r.Prefix); refusal != nil {
+				return refusal
+			}
+			continue
+		}
 		if isOwnLease(u.Name, c.GetKey()) {
 			continue
 		}
@@ -119,13 +125,19 @@ func permitOp(u *access.User, op *flotillav1.Op) *access.Refusal {
 	case *flotillav1.Op_Expire:
 		return u.PermitKey(expireCommand, catalog.Write, o.Expire.GetKey())
 	case *flotillav1.Op_Scan:
-		if db, prefix, ok := databaseOfRange(o.Scan.GetStart(), o.Scan.GetPrefix()); ok {
-			return u.PermitPrefix(scanCommand, catalog.Read, db, prefix)
-		}
+		return permitRange(u, o.Scan.GetStart(), o.Scan.GetPrefix())
 	case *flotillav1.Op_Clear:
 		return permitClear(u, o.Clear)
 	case *flotillav1.Op_Run:
 		return permitRun(u, o.Run)
+	}
+	return access.RefuseNodeOnly(u.Name, "this operation")
+}
+
+// permitRange returns a refusal unless the user may read all keys of a range.
+func permitRange(u *access.User, start, storedPrefix []byte) *access.Refusal {
+	if db, prefix, ok := databaseOfRange(start, storedPrefix); ok {
+		return u.PermitPrefix(scanCommand, catalog.Read, db, prefix)
 	}
 	return access.RefuseNodeOnly(u.Name, "this operation")
 }

@@ -43,9 +43,16 @@ func decodeProgram(q *flotillav1.Request, r Request, sharding shardmap.Sharding)
 		p.AddKey(key)
 		return nil
 	}
+	ranges := checker{sharding: sharding}
 	for _, c := range q.Compares {
+		if c.GetRange() != nil {
+			ranges.shard = wire.CompareShard(c, sharding)
+			p.Ranges = append(p.Ranges, machine.TxnPart{Shard: ranges.shard, Compares: []machine.Compare{ranges.count(c)}})
+			p.MustRunAlone = true
+			continue
+		}
 		if c.GetTarget() != flotillav1.Compare_VERSION {
-			return Request{}, fmt.Errorf("a request with Redis commands can only compare versions")
+			return Request{}, fmt.Errorf("a request with Redis commands can only compare versions and ranges")
 		}
 		key := append([]byte(nil), c.GetKey()...)
 		if err := useKey(key); err != nil {
@@ -132,6 +139,13 @@ func decodeProgram(q *flotillav1.Request, r Request, sharding shardmap.Sharding)
 		p.MayPublish = p.MayPublish || traits.MayPublish
 		p.UsesOwner = p.UsesOwner || traits.UsesOwner
 	}
+	if len(p.Ranges) > 0 && p.IsReadOnly {
+		ranges.fail("Redis commands that only read cannot compare a range")
+	}
+	if ranges.err != nil {
+		return Request{}, ranges.err
+	}
+	p.Bytes += ranges.totalBytes
 	if p.Bytes > limits.RequestBytesMax {
 		return Request{}, fmt.Errorf("the request has %d bytes: the limit is %d", p.Bytes, limits.RequestBytesMax)
 	}

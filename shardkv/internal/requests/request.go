@@ -1,6 +1,7 @@
 package requests
 
 import (
+	"bytes"
 	"fmt"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -64,6 +65,9 @@ func Decode(q *flotillav1.Request, sharding shardmap.Sharding, u *access.User) (
 		return Request{}, err
 	}
 	r := Request{Shard: shardmap.ShardID(q.Shard), FurtherShards: further, Nearby: q.Nearby}
+	if q.Snapshot != nil && (len(q.Frame) > 0 || q.Txn != nil || q.Outcome != nil) {
+		return Request{}, fmt.Errorf("a request with a snapshot must not be a frame, a step of a transaction, or ask for an outcome")
+	}
 	if len(q.Frame) > 0 {
 		r.Form = FrameOfOps
 		return decodeFrame(q, r, sharding, u)
@@ -160,7 +164,10 @@ type checker struct {
 	hasWrites  bool
 	// scansBackwards is true if an operation is a scan with Reverse.
 	scansBackwards bool
-	err            error
+	// rangeCount counts the compares of ranges, and rangeKeys their keys.
+	rangeCount int
+	rangeKeys  uint64
+	err        error
 }
 
 func (c *checker) fail(format string, args ...any) {
@@ -233,6 +240,10 @@ func (c *checker) compares(encoded []*flotillav1.Compare) []machine.Compare {
 	}
 	compares := make([]machine.Compare, 0, len(encoded))
 	for _, w := range encoded {
+		if w.GetTarget() == flotillav1.Compare_COUNT || w.GetRange() != nil {
+			compares = append(compares, c.count(w))
+			continue
+		}
 		if w.GetTarget() < 0 || w.GetTarget() > flotillav1.Compare_CONTENT {
 			c.fail("unknown compare %d", w.GetTarget())
 			return nil
@@ -240,6 +251,23 @@ func (c *checker) compares(encoded []*flotillav1.Compare) []machine.Compare {
 		compares = append(compares, machine.Compare{Target: machine.CompareTarget(w.GetTarget()), Key: c.key(w.GetKey()), Version: w.GetVersion(), Value: c.stringValue(w.GetKey(), w.GetValue())})
 	}
 	return compares
+}
+
+// count decodes the compare of a range. The result shares no memory with it.
+func (c *checker) count(w *flotillav1.Compare) machine.Compare {
+	r := w.GetRange()
+	c.bounds(r.GetStart(), r.GetEnd(), r.GetPrefix())
+	c.rangeCount++
+	c.rangeKeys += min(w.Version, limits.RangeKeysMax+1)
+	switch {
+	case r == nil || w.Target != flotillav1.Compare_COUNT || len(w.Key)+len(w.Value) > 0:
+		c.fail("a compare has either a key, or the target COUNT and a range")
+	case r.Shard != uint64(c.shard):
+		c.fail("a range belongs to shard %d, not %d", r.Shard, c.shard)
+	case c.rangeCount > limits.RangesMax || c.rangeKeys > limits.RangeKeysMax:
+		c.fail("a request may compare up to %d ranges with %d keys together", limits.RangesMax, limits.RangeKeysMax)
+	}
+	return machine.CountIs(machine.Span{Start: bytes.Clone(r.GetStart()), End: bytes.Clone(r.GetEnd()), Prefix: bytes.Clone(r.GetPrefix())}, w.Version)
 }
 
 func (c *checker) ops(encoded []*flotillav1.Op) []machine.Op {

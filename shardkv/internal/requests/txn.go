@@ -86,7 +86,7 @@ func (t *TxnStep) Level() uint32 {
 	}
 	var level uint32
 	for _, p := range t.Parts() {
-		level = max(level, machine.LevelOf(p.Ops), machine.LevelOf(p.Otherwise))
+		level = max(level, machine.LevelOf(p.Ops), machine.LevelOf(p.Otherwise), machine.LevelOfCompares(p.Compares))
 	}
 	return level
 }
@@ -133,7 +133,8 @@ func decodeTxn(q *flotillav1.Request, r Request, sharding shardmap.Sharding) (Re
 		}
 		step.Members = int(min(uint32(step.Members), t.Members))
 	case flotillav1.Txn_RESOLVE:
-		step.Command = &machine.Resolve{Number: c.numberInRequestShard("participant", t.Participant), Moment: q.Moment, Verdict: c.verdict(t.Verdict, flotillav1.Txn_ABORTED)}
+		step.Command = &machine.Resolve{Number: c.numberInRequestShard("participant", t.Participant), Moment: q.Moment, Verdict: c.verdict(t.Verdict, flotillav1.Txn_ABORTED),
+			DecidedAt: t.DecidedAt}
 	case flotillav1.Txn_ASK:
 		step.Command = &machine.AskVerdict{Home: c.numberInRequestShard("home", t.Home), Moment: q.Moment}
 	case flotillav1.Txn_READ:

@@ -2,6 +2,7 @@ package datacmd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"strconv"
@@ -17,10 +18,10 @@ import (
 // scanCommand holds the command line of flotilla scan. After prepare, its keys are decoded.
 type scanCommand struct {
 	dataFlags
-	prefix, start, end, after string
-	limit                     int
-	keysOnly, reverse         bool
-	stderr                    io.Writer
+	prefix, start, end, after     string
+	limit                         int
+	keysOnly, reverse, noSnapshot bool
+	stderr                        io.Writer
 }
 
 func newScanCommand(g *cli.Globals) *cobra.Command {
@@ -34,8 +35,8 @@ tab, and the value. Keys and values that are not plain text are quoted. With
 
 A collection, such as a hash, is listed with an empty value. -o json has its type.
 
-Without PREFIX or flags it lists all keys of database 0. The list is not a
-snapshot: keys that are added or deleted meanwhile may be missing or included.
+Without PREFIX or flags it lists all keys of database 0. The list shows one
+moment, however long it takes.
 
 To get the next page of a list with --limit, repeat the command with --after
 and the last key. Add --keys quoted if that key was printed in quotes. That
@@ -54,6 +55,7 @@ works in both directions.`,
 	command.Flags().BoolVar(&s.reverse, "reverse", false, "list the highest key first")
 	command.Flags().IntVar(&s.limit, "limit", 0, "list at most this many keys (0 means all)")
 	command.Flags().BoolVar(&s.keysOnly, "keys-only", false, "print only the keys")
+	command.Flags().BoolVar(&s.noSnapshot, "no-snapshot", false, "read each page of keys as it is then, so that nodes keep no old data")
 	g.AddOutputFlag(command)
 	return command
 }
@@ -99,6 +101,9 @@ func (s *scanCommand) run(ctx context.Context, c *client.Client, out io.Writer, 
 	}
 	count, lastKey := 0, ""
 	for item, err := range c.Scan(ctx, s.options()...) {
+		if interrupted, ok := errors.AsType[*client.ScanInterruptedError](err); ok {
+			return fmt.Errorf("%w. To list the other keys as of a later moment, add %s", interrupted.Unwrap(), s.keys.FlagFor("--after", lastKey))
+		}
 		if err != nil {
 			return err
 		}
@@ -129,6 +134,9 @@ func (s *scanCommand) options() []client.ScanOption {
 	}
 	if s.keysOnly {
 		options = append(options, client.KeysOnly())
+	}
+	if s.noSnapshot {
+		options = append(options, client.NoSnapshot())
 	}
 	return options
 }

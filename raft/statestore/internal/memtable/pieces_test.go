@@ -14,10 +14,10 @@ func TestATableGrowsByLittle(t *testing.T) {
 	var table Table
 	value := make([]byte, 100)
 	for i := range 100_000 {
-		bytesBefore := table.capacity()
+		bytesBefore := table.Capacity()
 		key := fmt.Append(nil, i)
 		table.Set(Hash(key), key, nil, value, onlyCommit, noViews)
-		if growth := table.capacity() - bytesBefore; growth > growthMax {
+		if growth := table.Capacity() - bytesBefore; growth > growthMax {
 			t.Fatalf("key %d makes a table of %d bytes grow by %d", i, bytesBefore, growth)
 		}
 	}

@@ -38,7 +38,7 @@ func (s *Spares) Take() *Table {
 	t := s.tables[n]
 	s.tables[n] = nil
 	s.tables = s.tables[:n]
-	s.bytes -= t.capacity()
+	s.bytes -= t.Capacity()
 	s.unusedTables = min(s.unusedTables, n)
 	return t
 }
@@ -51,11 +51,11 @@ func (s *Spares) Put(t *Table) {
 	t.Reset()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.bytes+t.capacity() > s.BytesMax {
+	if s.bytes+t.Capacity() > s.BytesMax {
 		return
 	}
 	s.tables = append(s.tables, t)
-	s.bytes += t.capacity()
+	s.bytes += t.Capacity()
 	if s.dropTimer == nil {
 		s.dropTimer = time.AfterFunc(sparesDropInterval, s.dropUnused)
 	}
@@ -66,7 +66,7 @@ func (s *Spares) dropUnused() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, t := range s.tables[:s.unusedTables] {
-		s.bytes -= t.capacity()
+		s.bytes -= t.Capacity()
 	}
 	s.tables = slices.Delete(s.tables, 0, s.unusedTables)
 	s.unusedTables = len(s.tables)

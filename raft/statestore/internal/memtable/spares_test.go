@@ -60,7 +60,7 @@ func TestSparesAreBounded(t *testing.T) {
 	}
 	keptBytes := 0
 	for _, spare := range s.tables {
-		keptBytes += spare.capacity()
+		keptBytes += spare.Capacity()
 	}
 	if len(s.tables) == 0 || keptBytes > limit || keptBytes != s.bytes {
 		t.Fatalf("%d tables keep %d bytes, %d are counted, want at most %d", len(s.tables), keptBytes, s.bytes, limit)
@@ -86,11 +86,11 @@ func TestATableThatWasHardlyUsedIsNotKept(t *testing.T) {
 		table.Reset()
 	}
 	fill(keyCount)
-	if table.capacity() < keyCount*100 {
-		t.Fatalf("%d bytes are kept of a table that was full", table.capacity())
+	if table.Capacity() < keyCount*100 {
+		t.Fatalf("%d bytes are kept of a table that was full", table.Capacity())
 	}
 	fill(1)
-	if table.capacity() > keptBytesMax {
-		t.Fatalf("%d bytes are kept after one key was written", table.capacity())
+	if table.Capacity() > keptBytesMax {
+		t.Fatalf("%d bytes are kept after one key was written", table.Capacity())
 	}
 }

@@ -97,8 +97,8 @@ func (t *Table) Len() int { return t.keyCount }
 // Pin adds delta to the number of open views. Spares does not reuse a table that has any.
 func (t *Table) Pin(delta int32) { t.views.Add(delta) }
 
-// capacity returns the size of the table's memory, used or not.
-func (t *Table) capacity() int {
+// Capacity returns the size of the table's memory, used or not.
+func (t *Table) Capacity() int {
 	return t.arena.capacity() + t.entries.capacity()*(entryBytes-indexSlotBytes) + t.index.capacity()*indexSlotBytes
 }
 
