@@ -26,7 +26,7 @@ func (s *scanMerger) begin(ctx context.Context, shards []uint32) error {
 	if merged.err != nil {
 		return merged.err
 	}
-	if s.spec.mustBeShort && len(merged.unread) > 0 {
+	if s.spec.mustBeShort && merged.estimateKeys(len(shards)-len(others)) > bufferedKeysMax {
 		return errLongScan
 	}
 	// This comes first, because narrowing the range needs a heap whose cursors all have keys.
@@ -34,6 +34,18 @@ func (s *scanMerger) begin(ctx context.Context, shards []uint32) error {
 		return err
 	}
 	return s.addCursors(ctx, merged)
+}
+
+// estimateKeys returns about how many keys the shards have that were asked for merged pages. A group that declines
+// returns the first pages of a few shards, which are a sample.
+func (p firstPages) estimateKeys(shardsAsked int) (keys int) {
+	if len(p.unread) == 0 {
+		return 0
+	}
+	for _, cur := range p.cursors {
+		keys += len(cur.items)
+	}
+	return keys * shardsAsked / (shardsAsked - len(p.unread))
 }
 
 // readMerged asks for a merged page of some shards of a group. from is as in scanSpec.request.

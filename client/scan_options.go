@@ -36,7 +36,7 @@ type scanSpec struct {
 	// isOfLock is true if the prefix comes from the name of a lock, so that a * in it is no mistake.
 	isOfLock bool
 
-	// mustBeShort ends the scan with errLongScan if a group has more than a few keys of it.
+	// mustBeShort ends the scan with errLongScan if its first responses show that it has many keys.
 	mustBeShort bool
 	// given is the set of options that were passed.
 	given scanOptionSet

@@ -141,8 +141,13 @@ func (c *call) admitToSnapshot(q *flotillav1.Request, r *requests.Request) *flot
 		return invalid("a view is read-only")
 	case q.Snapshot.View != 0:
 		return c.findPart(q)
-	case q.Snapshot.Since != 0 && q.Snapshot.Group != q.Group:
-		return reads.RefuseChanged()
+	case q.Snapshot.Since == 0:
+		return nil
+	}
+	// A position that is too old is refused at once, because the read would be in vain.
+	g := c.server.group(raft.GroupID(q.Group))
+	if g != nil && (q.Snapshot.Group != q.Group || !g.reads.History.ReachesBackTo(raft.Index(q.Snapshot.Since))) {
+		return reads.RefuseChanged(g.machine.owned.applied())
 	}
 	return nil
 }

@@ -16,19 +16,21 @@ import (
 func TestRoundTripsOfScans(t *testing.T) { checkRoundTripsWithShards(t, 1024, scanTrips) }
 
 var scanTrips = []tripRow{
-	{"Client.Scan, 10 keys", 1, 2, withKeys(10, scans(10))},
-	{"Client.Scan, 1,000 keys", 2, 4, withKeys(1000, scans(1000))},
-	{"Client.Scan, 20 of 1,000 keys", 1, 2, withKeys(1000, scans(20, client.Limit(20)))},
-	{"Client.Count, 1,000 keys", 1, 2, withKeys(1000, func(l *tripLab) { l.ok(l.kv.Count(l.ctx, client.Prefix(l.prefix))) })},
-	{"Client.View", 2, 4, func(l *tripLab) { l.ok(l.kv.View(l.ctx, func(*client.View) error { return nil })) }},
-	{"View.Get", 1, 1, inView(func(l *tripLab, v *client.View) { l.ok(v.Get(l.ctx, l.numberedKey(0))) })},
-	{"View.MultiGet", 1, 1, inView(func(l *tripLab, v *client.View) { l.ok(v.MultiGet(l.ctx, []string{l.a, l.b})) })},
-	{"View.Count", 2, 2, inView(func(l *tripLab, v *client.View) { l.ok(v.Count(l.ctx, client.Prefix(l.prefix))) })},
-	{"View.Scan", 2, 2, inView(func(l *tripLab, v *client.View) { l.ok(keysOfScan(v.Scan(l.ctx, client.Prefix(l.prefix)))) })},
+	{"Client.Scan, 10 keys", 1, 2, withKeys(10, secondTime(scans(10)))},
+	{"Client.Scan, 1,000 keys", 2, 4, withKeys(1000, secondTime(scans(1000)))},
+	{"Client.Scan, 1,000 keys, after writes", 2, 4, withKeys(1000, scans(1000))},
+	{"Client.Scan, 20 of 1,000 keys", 1, 2, withKeys(1000, secondTime(scans(20, client.Limit(20))))},
+	{"Client.Scan, 20 of 1,000 keys, after writes", 2, 4, withKeys(1000, scans(20, client.Limit(20)))},
+	{"Client.Count, 1,000 keys", 1, 2, withKeys(1000, secondTime(func(l *tripLab) { l.ok(l.kv.Count(l.ctx, client.Prefix(l.prefix))) }))},
+	{"Client.View", 2, 4, secondTime(func(l *tripLab) { l.ok(l.kv.View(l.ctx, func(*client.View) error { return nil })) })},
+	{"View.Get", 0, 1, inView(func(l *tripLab, v *client.View) { l.ok(v.Get(l.ctx, l.numberedKey(0))) })},
+	{"View.MultiGet", 0, 1, inView(func(l *tripLab, v *client.View) { l.ok(v.MultiGet(l.ctx, []string{l.a, l.b})) })},
+	{"View.Count", 0, 1, inView(func(l *tripLab, v *client.View) { l.ok(v.Count(l.ctx, client.Prefix(l.prefix))) })},
+	{"View.Scan", 0, 2, inView(func(l *tripLab, v *client.View) { l.ok(keysOfScan(v.Scan(l.ctx, client.Prefix(l.prefix)))) })},
 	{"Client.Clear, 100 keys", 2, 4, withKeys(100, func(l *tripLab) { l.ok(l.kv.Clear(l.ctx, client.Prefix(l.prefix))) })},
-	{"KEYS, 1,000 keys", 1, 1, withKeys(1000, sends("KEYS $p*"))},
+	{"KEYS, 1,000 keys", 1, 1, withKeys(1000, secondTime(sends("KEYS $p*")))},
 	{"SCAN, 10 keys", 2, 2, withKeys(10, sends("SCAN 0 MATCH $p* COUNT 100"))},
-	{"DBSIZE", 1, 1, sends("DBSIZE")},
+	{"DBSIZE", 1, 1, secondTime(sends("DBSIZE"))},
 }
 
 // TestLargeScansFetchPagesTogether scans so many keys that most shards have a second page. The counts depend on the order
@@ -60,6 +62,16 @@ func withKeys(n int, run func(*tripLab)) func(*tripLab) {
 			puts[i] = client.PutOp(l.numberedKey(i), make([]byte, 10))
 		}
 		l.ok(l.kv.Batch(l.ctx, puts...))
+		l.begin()
+		run(l)
+	}
+}
+
+// secondTime returns an operation that has run before, so that the client has its connections, and the positions of the
+// groups.
+func secondTime(run func(*tripLab)) func(*tripLab) {
+	return func(l *tripLab) {
+		run(l)
 		l.begin()
 		run(l)
 	}

@@ -6,6 +6,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
@@ -31,7 +32,7 @@ func (s *Source) answerChecked(r Read) Outcome {
 		return answered(machine.Refuse(machine.CodeInvalid, "only gets and scans can be checked"))
 	}
 	since := s.attempt.Since
-	if since != 0 && (!s.replica.History.ReachesBackTo(since) || (checked.readsWholeRange() && s.hasChanged(checked, nil))) {
+	if since != 0 && checked.readsWholeRange() && s.hasChanged(checked, nil) {
 		return s.refuseChanged()
 	}
 	o := s.answer(r)
@@ -56,15 +57,13 @@ func (s *Source) hasChanged(r checkable, response *flotillav1.Response) bool {
 	})
 }
 
-func (s *Source) refuseChanged() Outcome {
-	o := respond(RefuseChanged())
-	o.Response.Position = uint64(s.applied)
-	return o
-}
+func (s *Source) refuseChanged() Outcome { return respond(RefuseChanged(s.applied)) }
 
 // RefuseChanged returns the response to a checked read whose results may have changed.
-func RefuseChanged() *flotillav1.Response {
-	return &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: "the keys may have changed", Refusal: refusals.Detail(refusals.Changed)}
+func RefuseChanged(position raft.Index) *flotillav1.Response {
+	return &flotillav1.Response{
+		Code: flotillav1.Code_INVALID, Message: "the keys may have changed", Refusal: refusals.Detail(refusals.Changed), Position: uint64(position),
+	}
 }
 
 // isInPage reports whether an event concerns a span, up to the key at which its next page begins.
