@@ -40,7 +40,9 @@
 // A [Txn] reads or changes any keys atomically. If one of its operations fails, nothing
 // changes, unless you use [Txn.Independently]. A transaction is cheapest if its keys have a
 // common tag in braces, such as "cart{7}" and "order{7}", because they are then in one shard.
-// [Client.MultiGet] reads up to 256 keys as of one moment. [Client.Batch] and [Client.Scan] are not atomic.
+// [Client.Batch] is not atomic.
+//
+// [Client.MultiGet], [Client.Scan] and [Client.Count] read one moment. [Client.View] does that for several calls.
 //
 // # Zones
 //

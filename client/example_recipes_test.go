@@ -131,11 +131,34 @@ func followOrders(ctx context.Context, c *client.Client, after string, handle fu
 	}
 }
 
-// Continue a feed after its consumer was down.
+// loadOrders passes all orders to handle, and returns the ID after which their changes begin.
+func loadOrders(ctx context.Context, c *client.Client, handle func(client.Item)) (after string, err error) {
+	err = c.View(ctx, func(v *client.View) error {
+		for order, err := range v.Scan(ctx, client.Prefix("orders/")) {
+			if err != nil {
+				return err
+			}
+			handle(order)
+		}
+		after, err = v.Stream("order-changes").LastID(ctx)
+		return err
+	})
+	return after, err
+}
+
+// Start a feed with the current keys, and continue it after its consumer was down.
 func Example_feed() {
-	c, ctx := exampleClient(), context.Background()
-	defer c.Close()
-	lastID, errStopped := "0", errors.New("the consumer stops")
+	root, ctx := exampleClient(), context.Background()
+	defer root.Close()
+	c := root.Database(1) // Other examples have orders too.
+	if err := saveOrder(ctx, c, "7", []byte("new")); err != nil {
+		log.Fatal(err)
+	}
+	lastID, err := loadOrders(ctx, c, func(order client.Item) { fmt.Printf("%s is %s\n", order.Key, order.Value) })
+	if err != nil {
+		log.Fatal(err)
+	}
+	errStopped := errors.New("the consumer stops")
 	handleOne := func(change client.StreamEntry) error {
 		fmt.Printf("%s is %s\n", change.Fields["id"], change.Fields["order"])
 		lastID = change.ID
@@ -148,6 +171,7 @@ func Example_feed() {
 		fmt.Println(followOrders(ctx, c, lastID, handleOne))
 	}
 	// Output:
+	// orders/7 is new
 	// 7 is open
 	// the consumer stops
 	// 7 is paid

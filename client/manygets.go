@@ -60,7 +60,7 @@ func couldNotLock(err error) bool {
 
 // submitManyGets is readManyGets for Submit.
 func submitManyGets(c *Client, q *flotillav1.Request, lane *routing.Lane, due deadline, done func(*flotillav1.Response, error)) {
-	go func() {
+	isRunning := c.goBackground(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), due.expires.Sub(c.options.Clock()))
 		defer cancel()
 		response, err := (*flotillav1.Response)(nil), settle(ctx, c, lane)
@@ -68,7 +68,10 @@ func submitManyGets(c *Client, q *flotillav1.Request, lane *routing.Lane, due de
 			response, err = readManyGets(ctx, c, q)
 		}
 		done(response, withCode(err))
-	}()
+	})
+	if !isRunning {
+		done(nil, withCode(ErrClosed))
+	}
 }
 
 // readManyGets answers a request for which mayReadManyGets is true.

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -27,6 +29,8 @@ const (
 	checkedAttemptsMax = 2
 	// renewViewEvery is a third of the time for which nodes keep a view.
 	renewViewEvery = 10 * time.Second
+	// releaseTimeout is how long Close waits until nodes have released the client's last views.
+	releaseTimeout = 200 * time.Millisecond
 )
 
 // reopenPauses bounds the random pause before a view is opened again.
@@ -34,6 +38,29 @@ var reopenPauses = backoff.Backoff{First: time.Millisecond, Max: 200 * time.Mill
 
 // errShardsMoving is why an opening has to start again.
 var errShardsMoving = fmt.Errorf("%w: shards were moving each time that a view was opened", ErrBusy)
+
+// clientViews is what a client knows of all its views.
+type clientViews struct {
+	// notices counts the requests of sendAndForget. It grows only while Client.mu is held, and isClosing is false.
+	notices   sync.WaitGroup
+	isClosing bool
+	// optionalFailedAt is when an Update last had to do without a view.
+	optionalFailedAt atomic.Pointer[time.Time]
+}
+
+// awaitReleases gives the last releases a moment to arrive. Otherwise nodes would keep the view of each short-lived program
+// until its lease ends, and count it against the user.
+func awaitReleases(c *Client) {
+	c.mu.Lock()
+	c.views.isClosing = true
+	c.mu.Unlock()
+	ctx, cancel := context.WithTimeout(context.Background(), releaseTimeout)
+	go func() { // It ends at the latest when Close has cancelled all calls.
+		c.views.notices.Wait()
+		cancel()
+	}()
+	<-ctx.Done()
+}
 
 // needsSnapshot reports whether a read with these options has to get a snapshot of its own.
 func needsSnapshot(c *Client, m *shardmap.Map, options []ReadOption) bool {
@@ -65,6 +92,8 @@ type snapshotRead struct {
 	scope  snapshot.Scope
 	// isLong is true if the read cannot be repeated, so that its view needs spares.
 	isLong bool
+	// hasSeveralRequests is true if the read is known to need more than one.
+	hasSeveralRequests bool
 	// prefersFollowers makes the reads go to the spares.
 	prefersFollowers bool
 	// mayRepeat reports whether a long read may start again after all, because it has returned nothing yet. It may be nil.
@@ -73,18 +102,27 @@ type snapshotRead struct {
 
 // readTogether runs a read that can be repeated, until all its requests have seen one moment.
 func readTogether(ctx context.Context, c *Client, scope snapshot.Scope, read func(at *Client) error) error {
-	s := snapshotRead{client: c, scope: scope}
-	if err := s.checked(ctx, read); !errors.Is(err, snapshot.ErrChanged) {
+	return snapshotRead{client: c, scope: scope}.run(ctx, read)
+}
+
+func (s snapshotRead) run(ctx context.Context, read func(at *Client) error) error {
+	if err := s.checked(ctx, read); !errors.Is(err, snapshot.ErrChanged) && !errors.Is(err, errNeedsView) {
 		return err
 	}
 	return s.inView(ctx, read)
 }
 
-// checked tries a read without a view. It returns snapshot.ErrChanged if that is not enough.
+// errNeedsView ends a read without a view that would be too costly to repeat.
+var errNeedsView = errors.New("the read needs a view")
+
+// isWithoutView reports whether the client reads a snapshot that any write can end.
+func isWithoutView(c *Client) bool { return c.snapshot != nil && !c.snapshot.IsView }
+
+// checked tries a read without a view. It returns snapshot.ErrChanged or errNeedsView if that is not enough.
 func (s snapshotRead) checked(ctx context.Context, read func(at *Client) error) error {
 	c, m := s.client, s.client.Map()
 	groups := s.scope.Groups(m)
-	if len(groups) == 1 {
+	if len(groups) == 1 && !s.hasSeveralRequests {
 		if err := read(c.at(snapshot.Single(m))); !errors.Is(err, snapshot.ErrChanged) {
 			return err
 		}
@@ -282,9 +320,16 @@ func keepView(c *Client, opening *snapshot.Opening) (release func()) {
 // sendAndForget sends small requests whose loss does no harm. They do not wait at the gate, which the reads of the view
 // may have filled.
 func sendAndForget(c *Client, requests []*flotillav1.Request) {
+	c.mu.Lock()
+	if c.views.isClosing {
+		requests = nil
+	} else {
+		c.views.notices.Add(len(requests))
+	}
+	c.mu.Unlock()
 	for _, q := range requests {
 		c.gate.forceEnter(opOverhead)
-		p := &pendingCall{call: routing.Call{Request: q}, done: func(*flotillav1.Response, error) {}}
+		p := &pendingCall{call: routing.Call{Request: q}, done: func(*flotillav1.Response, error) { c.views.notices.Done() }}
 		c.start(p, opOverhead, c.deadlineOf(context.Background(), opOverhead))
 	}
 }

@@ -9,6 +9,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
+// checkedRoundsMax is the number of rounds of requests after which a count starts again with a view. Without one, any write
+// to the range would waste all its work.
+const checkedRoundsMax = 3
+
 // Count counts the keys that a Scan with the same options would return, as of one moment. It ignores Limit.
 func (c *Client) Count(ctx context.Context, options ...ScanOption) (uint64, error) {
 	ctx, cancel := c.withDefaultTimeout(ctx)
@@ -106,7 +110,10 @@ func (s *sweep) run(
 			addRequest(s.shards[i:i+1], s.spec.start)
 		}
 	}
-	for len(requests) > 0 {
+	for rounds := 0; len(requests) > 0; rounds++ {
+		if rounds == checkedRoundsMax && isWithoutView(s.client) {
+			return errNeedsView
+		}
 		sentLists := shardLists
 		answers := s.client.doAll(ctx, requests)
 		shardLists, requests = nil, nil

@@ -15,7 +15,7 @@ import (
 )
 
 var (
-	errRangesTooLarge = fmt.Errorf("%w: a transaction that writes may scan and count up to %d keys", ErrInvalid, limits.RangeKeysMax)
+	errRangesTooLarge = fmt.Errorf("%w: a transaction with writes or conditions may scan and count up to %d keys", ErrInvalid, limits.RangeKeysMax)
 	errRangeCommand   = fmt.Errorf("%w: the transaction has changed a collection in the range: scan first", ErrInvalid)
 )
 
@@ -175,6 +175,9 @@ func (tx *Tx) writesIn(spec *scanSpec) (written []Item, err error) {
 	if tx.err != nil {
 		return nil, tx.err
 	}
+	if _, err := tx.client.WaitMap(tx.ctx); err != nil {
+		return nil, err
+	}
 	for _, name := range slices.Sorted(maps.Keys(tx.keys)) {
 		switch k := tx.keys[name]; {
 		case !spec.contains(name) || (spec.onlyShard >= 0 && int(shardOfKey(tx.client, []byte(name))) != spec.onlyShard):
@@ -200,7 +203,7 @@ func (tx *Tx) readRange(spec scanSpec, visit func(Item) bool) (*txRange, error) 
 		return nil, err
 	}
 	tx.ranges = append(tx.ranges, r)
-	tx.view.readCount++
+	tx.view.readCount += readsPerRange
 	if at := tx.view.client; at != nil {
 		err = at.scan(tx.ctx, spec, func(item Item) bool { r.add(item); return visit(item) })
 		if errors.Is(err, errScanStopped) {
@@ -223,10 +226,7 @@ func (tx *Tx) readRange(spec scanSpec, visit func(Item) bool) (*txRange, error) 
 
 // beginRange reads a short range in one shard. For any other it makes the attempt use a view.
 func (tx *Tx) beginRange(spec scanSpec) (r *txRange, items []Item, err error) {
-	m, err := tx.client.WaitMap(tx.ctx)
-	if err != nil {
-		return nil, nil, err
-	}
+	m := tx.client.Map()
 	if m.Level < protocol.Level9 {
 		return nil, nil, errNoViews
 	}

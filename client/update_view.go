@@ -20,6 +20,10 @@ const (
 	recheckedReadsMax = 64
 	// optionalViewTimeout is how long an attempt waits for a view that it can do without. A view needs all groups.
 	optionalViewTimeout = time.Second
+	// optionalViewPause is how long a client asks for no such view after it has failed to get one.
+	optionalViewPause = 5 * time.Second
+	// readsPerRange is what a range counts as. Each later read checks it with a request of its own.
+	readsPerRange = 16
 )
 
 // txView is the view of an attempt.
@@ -31,8 +35,13 @@ type txView struct {
 	readCount int
 	// isWanted is true once this attempt or an earlier one has asked for a view. The next one then begins with it.
 	isWanted bool
-	// hasFailed is true if an optional view could not be opened.
+	// hasFailed is true if an optional view could not be opened, or an earlier attempt has lost its view.
 	hasFailed bool
+}
+
+// next returns the view of the next attempt, given the error of this one.
+func (v *txView) next(err error) txView {
+	return txView{isWanted: v.isWanted, hasFailed: v.hasFailed || errors.Is(err, ErrViewLost)}
 }
 
 func (v *txView) close() {
@@ -44,14 +53,22 @@ func (v *txView) close() {
 
 // enterViewIfLarge is enterView for an attempt that could go on without one.
 func (tx *Tx) enterViewIfLarge() error {
-	v := &tx.view
+	c, v := tx.client, &tx.view
 	isLarge := v.isWanted || v.readCount >= recheckedReadsMax
-	if m := tx.client.Map(); !isLarge || v.client != nil || v.hasFailed || m == nil || m.Level < protocol.Level9 {
+	if m := c.Map(); !isLarge || v.client != nil || v.hasFailed || m == nil || m.Level < protocol.Level9 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(tx.ctx, optionalViewTimeout)
+	if failedAt := c.views.optionalFailedAt.Load(); failedAt != nil && time.Since(*failedAt) < optionalViewPause {
+		return nil
+	}
+	timeout := optionalViewTimeout
+	if deadline, ok := tx.ctx.Deadline(); ok {
+		timeout = min(timeout, time.Until(deadline)/4)
+	}
+	ctx, cancel := context.WithTimeout(tx.ctx, timeout)
 	defer cancel()
 	if v.hasFailed = tx.openView(ctx) != nil; v.hasFailed {
+		c.views.optionalFailedAt.Store(new(time.Now()))
 		return nil
 	}
 	return tx.checkInView()
@@ -108,7 +125,8 @@ func (tx *Tx) readBesideRanges(shards []uint32, keys []string, read func(at *Cli
 	for _, key := range keys {
 		scope[shardOfKey(c, []byte(key))] = true
 	}
-	return readTogether(tx.ctx, c, snapshot.Scope{Shards: slices.Sorted(maps.Keys(scope))}, func(at *Client) error {
+	s := snapshotRead{client: c, scope: snapshot.Scope{Shards: slices.Sorted(maps.Keys(scope))}, hasSeveralRequests: len(tx.ranges)+len(keys) > 0}
+	return s.run(tx.ctx, func(at *Client) error {
 		if err := tx.checkRanges(at); err != nil {
 			return err
 		}
@@ -116,5 +134,14 @@ func (tx *Tx) readBesideRanges(shards []uint32, keys []string, read func(at *Cli
 	})
 }
 
-// isConflict reports whether another attempt may succeed after an error.
-func isConflict(err error) bool { return errors.Is(err, errConflict) || errors.Is(err, ErrViewLost) }
+// checkConditionsInView is commitReads for an attempt with ranges, which no single request can check.
+func (tx *Tx) checkConditionsInView() error {
+	if err := tx.enterView(); err != nil {
+		return err
+	}
+	keys, _, err := tx.view.client.readCompared(tx.ctx, tx.conditions)
+	if err != nil {
+		return err
+	}
+	return tx.conditionError(keys)
+}

@@ -174,10 +174,11 @@ func (u unreadableKeys) hasUnreadablePage(shard shardmap.ShardID, inc machine.In
 	return root.PagesID() != 0 && len(overlaps(root.PagesID(), root.PagesID())) > 0
 }
 
+// anyUsedBy takes each range for unreadable. Only reading all of it would tell.
 func (u unreadableKeys) anyUsedBy(p machine.TxnPart) bool {
 	usesUnreadable := func(o machine.Op) bool { return u.isUnreadable(o.Key) }
 	return slices.ContainsFunc(p.Ops, usesUnreadable) || slices.ContainsFunc(p.Otherwise, usesUnreadable) ||
-		slices.ContainsFunc(p.Compares, func(c machine.Compare) bool { return u.isUnreadable(c.Key) })
+		slices.ContainsFunc(p.Compares, func(c machine.Compare) bool { return c.Span != nil || u.isUnreadable(c.Key) })
 }
 
 func (u unreadableKeys) skipInFrame(r *requests.Request) {

@@ -140,17 +140,25 @@ func (g *group) isLeaving(shard shardmap.ShardID) bool {
 
 // A client sends the latest moment (hybrid logical time) that it has seen. That may legitimately be far in the
 // future, if the cluster's clocks were once ahead, and backups are consistent only if groups accept it. So
-// clientMomentMax is huge, and only guards against faulty clients. The cut at which a backup ends can
-// exceed it, by one millisecond for each backup.
+// clientMomentMax is huge, and only guards against faulty clients. Each backup and each view can raise the moment by one
+// beyond it.
 const (
 	clientMomentMax = math.MaxInt64 / 4
 	cutMax          = math.MaxInt64 / 2
 )
 
-// clampMoment limits a client's moment to clientMomentMax. If the group's own moment has passed that limit,
-// the limit is the group's moment plus one: a backup's cut raises the moment of every group by one, and the
-// client may have seen that in another group first.
+// plausibleMomentMax returns the highest moment that backups and views can have reached. With a fixed limit, a faulty
+// client that has reached it would keep all later views from opening.
+func plausibleMomentMax(now time.Time) int64 {
+	const cutsPerMillisecond = 1024
+	return clientMomentMax + now.UnixMilli()*cutsPerMillisecond
+}
+
+// clampMoment limits a client's moment to clientMomentMax, unless the client may have seen it in another group.
 func (g *group) clampMoment(moment int64) int64 {
+	if moment <= clientMomentMax || moment <= plausibleMomentMax(g.server.now()) {
+		return moment
+	}
 	return min(moment, max(clientMomentMax, g.machine.moment.Load()+1))
 }
 

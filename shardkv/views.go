@@ -1,12 +1,10 @@
 package shardkv
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -29,10 +27,6 @@ import (
 
 // sweepInterval is how often a node checks what its views cost.
 const sweepInterval = 100 * time.Millisecond
-
-// cutsPerMillisecond is how fast the limit on cuts rises. Each view raises the moment by one. With a fixed limit, a
-// faulty client that has reached it would keep all later views from opening.
-const cutsPerMillisecond = 1024
 
 // Why a node loses what a view has of one replica.
 var (
@@ -75,6 +69,11 @@ func (v *nodeViews) sweep(ctx context.Context, lacksDisk func() bool) {
 		for tick.Sleep(ctx, sweepInterval) == nil && v.Sweep(time.Now(), lacksDisk) {
 		}
 	}
+}
+
+// hasKeys reports whether a request reads or writes any.
+func hasKeys(q *flotillav1.Request) bool {
+	return len(q.Ops)+len(q.Compares)+len(q.Otherwise)+len(q.Frame)+len(q.Programs) > 0 || q.Txn != nil
 }
 
 // takeSnapshotStep answers a request whose step is not READ. u is nil if the caller needs no checks.
@@ -158,7 +157,7 @@ func (c *call) hold(q *flotillav1.Request, u *access.User) {
 	s, g, step := c.server, c.group, q.Snapshot
 	hold := views.Hold{View: views.ID(step.View), Group: q.Group}
 	awaitsIntents := step.AwaitsIntents && !step.Spare
-	hold.Scope = views.Scope{Prefix: bytes.Clone(step.Prefix), Shards: slices.Clone(step.Shards)}
+	hold.Scope = views.NewScope(step.Prefix, step.Shards)
 	if u != nil {
 		hold.User = u.Name
 	}
@@ -200,7 +199,7 @@ func (c *call) hold(q *flotillav1.Request, u *access.User) {
 func (c *call) cut(q *flotillav1.Request) {
 	g, part := c.group, c.part.Load()
 	moment := q.Snapshot.Cut
-	if moment > clientMomentMax+c.server.now().UnixMilli()*cutsPerMillisecond {
+	if moment > plausibleMomentMax(c.server.now()) {
 		c.answer(busy("the cut %d is too late", moment))
 		return
 	}

@@ -7,6 +7,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/protocol/localread"
+	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -53,6 +54,10 @@ func (r *Router) send(now time.Time, c *Call) {
 		target = SnapshotsOf(r).chooseViewNode(c)
 	} else if g != nil && len(g.members) > 0 {
 		target = r.choose(now, c, g)
+	} else if c.Request.GetSnapshot().GetView() != 0 { // The opening starts again with a newer map.
+		c.history.detail = detail{message: "no group serves a shard of the view", kind: refusals.ViewLost}
+		r.finish(now, c, nil, r.failure(c, ReasonInvalid))
+		return
 	} else {
 		r.routes.dropHint(c.shard)
 	}

@@ -9,16 +9,16 @@ import (
 func TestAForkShowsItsViewWithAnOverlay(t *testing.T) {
 	onBothEngines(t, func(t *testing.T, s *Store) {
 		r := s.Replica(key(2, 1))
-		put(t, r, 1, "a", "1", "b", "1")
+		put(t, r, 1, "a=1", "b=1")
 		if err := s.Flush(); err != nil {
 			t.Fatal(err)
 		}
-		put(t, r, 2, "c", "2", "e", "2")
+		put(t, r, 2, "c=2", "e=2")
 		view, err := r.View()
 		if err != nil {
 			t.Fatal(err)
 		}
-		put(t, r, 3, "a", "3", "c", "3")
+		put(t, r, 3, "a=3", "c=3")
 		if err := r.Destroy(); err != nil {
 			t.Fatal(err)
 		}
@@ -48,7 +48,7 @@ func TestAViewPinsMemoryOnceTheStoreHasWrittenItOut(t *testing.T) {
 	defer closeTest(t, s)
 	r := s.Replica(key(2, 1))
 	value := string(make([]byte, 10<<10))
-	put(t, r, 1, "a", value)
+	put(t, r, 1, "a="+value)
 	view, err := r.View()
 	if err != nil {
 		t.Fatal(err)

@@ -148,7 +148,7 @@ func (o *Opening) Take(q *flotillav1.Request, r *flotillav1.Response) {
 func (o *Opening) View() (_ *Snapshot, ok bool) {
 	m := *o.options.Map
 	m.Shards = make([]shardmap.Assignment, len(m.Shards))
-	s := &Snapshot{Map: &m, marks: make(map[raft.GroupID]*flotillav1.Snapshot, len(o.groups))}
+	s := &Snapshot{Map: &m, IsView: true, marks: make(map[raft.GroupID]*flotillav1.Snapshot, len(o.groups))}
 	owners := make([]int, len(m.Shards))
 	for id, g := range o.groups {
 		s.marks[id] = o.mark(id, g)

@@ -48,8 +48,10 @@ var ErrChanged = errors.New("the keys may have changed")
 // Snapshot marks the requests of one read. It may be used concurrently.
 type Snapshot struct {
 	// Map says in which group the snapshot has each shard.
-	Map   *shardmap.Map
-	marks map[raft.GroupID]*flotillav1.Snapshot
+	Map *shardmap.Map
+	// IsView is true if an Opening has made the snapshot, so that its reads do not fail with ErrChanged.
+	IsView bool
+	marks  map[raft.GroupID]*flotillav1.Snapshot
 	// isSingle is true if the snapshot allows one request, and isUsed once it has had that.
 	isSingle bool
 	isUsed   atomic.Bool

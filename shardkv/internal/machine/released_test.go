@@ -204,6 +204,7 @@ var releasedBytes = map[uint32]map[string]string{
 		"backlogs":      "84f1e53fdade66cadea7c822174c6e8b",
 		"rare states":   "b2f386c8e3710cd713653a46006fcc51",
 		"trials":        "c969cb74655c12329508f64592e428a9",
+		"ranges":        "86fd3be601c7503db61980420222b68a",
 	},
 }
 

@@ -2,6 +2,7 @@ package machine
 
 import (
 	"bytes"
+	"slices"
 
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -18,6 +19,9 @@ type Resolution struct {
 	IsAborted bool
 	// DecidedAt is Resolve.DecidedAt.
 	DecidedAt int64
+	// FirstExpiry is the earliest expiry of the keys that the transaction has found live and may have written, or 0. A locked
+	// key does not expire, so a state between that time and the Resolve cannot tell whether the key exists.
+	FirstExpiry int64
 	// Changes has the stored keys and pages that the transaction has written, unless IsTooLarge is true.
 	Changes    []statestore.Change
 	IsTooLarge bool
@@ -49,17 +53,36 @@ func EndOfBatch(m *Machine) BatchEnd {
 
 // begin must be called before an intent is resolved, and end afterwards. The values are copied then,
 // because the next command of the entry may overwrite them.
-func (r *Resolutions) begin(b *statestore.Batch, intent *Intent, c *Resolve, index raft.Index) {
+func (r *Resolutions) begin(m *Machine, b *statestore.Batch, intent *Intent, c *Resolve) {
 	if r.RoomBytes == 0 {
 		return
 	}
-	resolution := &Resolution{Intent: intent, Index: index, IsAborted: c.Verdict == VerdictAborted, DecidedAt: c.DecidedAt}
+	resolution := &Resolution{Intent: intent, Index: m.tracker.index, IsAborted: c.Verdict == VerdictAborted, DecidedAt: c.DecidedAt}
 	r.collected = append(r.collected, resolution)
+	if !resolution.IsAborted {
+		resolution.FirstExpiry = firstExpiry(m, b, intent)
+	}
 	b.Observe(func(storeKey []byte, _ bool) {
 		if storeKey[0] == kindValue {
 			resolution.Changes = append(resolution.Changes, statestore.Change{Key: bytes.Clone(storeKey)})
 		}
 	})
+}
+
+func firstExpiry(m *Machine, b *statestore.Batch, intent *Intent) (first int64) {
+	for _, p := range intent.Parts {
+		sh := m.shards[p.Shard]
+		if sh == nil {
+			continue
+		}
+		for _, op := range slices.Concat(p.Ops, p.Otherwise) {
+			value, _, _ := b.Get(AppendValueKey(nil, p.Shard, sh.Incarnation, op.Key)) // After a failure, the batch cannot be committed.
+			if record, _ := decodeRecord(value); record.Expires > intent.Time && (first == 0 || record.Expires < first) {
+				first = record.Expires
+			}
+		}
+	}
+	return first
 }
 
 func (r *Resolutions) end(b *statestore.Batch) {

@@ -355,7 +355,7 @@ func (m *Machine) resolve(b *statestore.Batch, c *Resolve) (*Answer, error) {
 	if intent == nil {
 		return m.resolveWithoutIntent(b, c)
 	}
-	m.Resolutions.begin(b, intent, c, m.tracker.index)
+	m.Resolutions.begin(m, b, intent, c)
 	defer m.Resolutions.end(b)
 	if c.Verdict == VerdictAborted {
 		if err := m.unlock(b, intent); err != nil {

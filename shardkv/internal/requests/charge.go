@@ -37,9 +37,15 @@ func Commands(all ...*flotillav1.Request) (sum int) {
 	return sum
 }
 
-// isFreeStep reports whether a step of a snapshot is cheap, or was paid for by the HOLD at the leader.
+// isFreeStep reports whether a step of a snapshot is cheap. At the leader, HOLD takes a read index and CUT a log entry.
 func isFreeStep(s *flotillav1.Snapshot) bool {
-	return s.GetStep() != flotillav1.Snapshot_READ && (s.Step != flotillav1.Snapshot_HOLD || s.Spare)
+	switch s.GetStep() {
+	case flotillav1.Snapshot_READ:
+		return false
+	case flotillav1.Snapshot_HOLD, flotillav1.Snapshot_CUT:
+		return s.Spare
+	}
+	return true
 }
 
 // isCharged reports whether a part of a transaction counts against the rate. A part of a READ is free if it has no keys,

@@ -56,9 +56,10 @@ func (u *usage) addPart(p *Part) (isCostly bool) {
 	return true
 }
 
-// keepWithinMemory drops views until the others fit the budget.
+// keepWithinMemory drops views until the others fit the budget. Views that share their memory free little each, and each
+// round counts all of them. So later rounds drop more.
 func (t *Table) keepWithinMemory(d *drops) {
-	for {
+	for dropped := 0; ; {
 		views := t.byAge()
 		var all usage
 		for _, v := range views {
@@ -67,34 +68,39 @@ func (t *Table) keepWithinMemory(d *drops) {
 		if t.stats.Bytes = all.bytes(); t.stats.Bytes <= t.budgetBytes {
 			return
 		}
-		t.drop(d, victim(views), errMemory)
-		t.stats.Dropped++
+		victims := victims(views)
+		for _, v := range victims[:min(len(victims), 1+dropped/4)] {
+			t.drop(d, v, errMemory)
+			t.stats.Dropped++
+			dropped++
+		}
 	}
 }
 
-// victim chooses among views that are sorted by age. It takes the user whose views need the most memory, so that nobody
-// can make the views of another fail by opening more. Of these it takes the youngest costly one, so that long reports end.
-func victim(views []*view) *view {
+// victims chooses among views that are sorted by age. It takes the user whose views need the most memory, so that nobody
+// can make the views of another fail by opening more. It returns its costly views if it has any, the youngest first, so that
+// long reports end.
+func victims(views []*view) []*view {
 	type account struct {
 		usage
-		youngest, youngestCostly *view
+		all, costly []*view
 	}
 	accounts := make(map[string]*account)
 	var inOrder []*account
 	for _, v := range slices.Backward(views) {
 		a := accounts[v.user]
 		if a == nil {
-			a = &account{youngest: v}
+			a = new(account)
 			accounts[v.user] = a
 			inOrder = append(inOrder, a)
 		}
-		if a.add(v) && a.youngestCostly == nil {
-			a.youngestCostly = v
+		if a.all = append(a.all, v); a.add(v) {
+			a.costly = append(a.costly, v)
 		}
 	}
 	largest := slices.MaxFunc(inOrder, func(a, b *account) int { return a.bytes() - b.bytes() })
-	if largest.youngestCostly != nil {
-		return largest.youngestCostly
+	if len(largest.costly) > 0 {
+		return largest.costly
 	}
-	return largest.youngest
+	return largest.all
 }

@@ -20,6 +20,16 @@ type Scope struct {
 	MayRead func(key []byte) bool
 }
 
+// NewScope returns a scope that has at least the given keys. It copies its arguments, and widens those that would take more
+// memory than a part is charged.
+func NewScope(prefix []byte, shards []uint32) Scope {
+	const prefixBytesMax, shardsMax = 1024, 1024
+	if len(shards) > shardsMax {
+		shards = nil
+	}
+	return Scope{Prefix: bytes.Clone(prefix[:min(len(prefix), prefixBytesMax)]), Shards: slices.Clone(shards)}
+}
+
 func (s *Scope) includes(intent *machine.Intent) bool {
 	isOutside := func(name []byte, span *machine.Span) bool {
 		key := keyname.Owner(name)
@@ -36,6 +46,7 @@ var (
 	errEarlyCut    = errors.New("the replica no longer has the state of the chosen moment")
 	errUndated     = errors.New("a transaction was decided at an unknown moment")
 	errLargeTxn    = errors.New("a transaction at that moment is too large to be kept in memory")
+	errRevived     = errors.New("a locked key has expired at that moment, and was extended later")
 	errNotCut      = errors.New("it was read before it was opened")
 	errSecondCut   = errors.New("it has another moment")
 	errTooManyWait = errors.New("too many requests wait for it")
@@ -254,7 +265,11 @@ func (p *Part) takeResolution(r *machine.Resolution) {
 	switch {
 	case p.phase == holding:
 		// The group's moment is now past the decision, and the cut will be too.
-	case r.IsAborted, r.DecidedAt > p.moment:
+	case r.IsAborted:
+	case r.DecidedAt > p.moment:
+		if r.FirstExpiry != 0 && r.FirstExpiry <= p.base.time {
+			p.lose(errRevived)
+		}
 	case r.DecidedAt == 0:
 		p.lose(errUndated)
 	case r.IsTooLarge:

@@ -23,7 +23,7 @@ const (
 var (
 	errUnknown  = errors.New("it has restarted, or has not heard of the view for 30 seconds")
 	errReleased = errors.New("its client has released it")
-	errNoCut    = errors.New("it took too long to open")
+	errTooSlow  = errors.New("it took too long to open")
 	errMemory   = errors.New("views took more than an eighth of its memory, and those of this user took the most")
 	errDisk     = errors.New("its disk has no room for the old files that the view kept")
 )
@@ -241,8 +241,10 @@ func (t *Table) Sweep(now time.Time, lacksDisk func() bool) (hasViews bool) {
 			switch {
 			case now.Sub(v.usedAt) > Lease:
 				t.drop(d, v, errUnknown)
+			case now.Sub(v.openedAt) > Lease:
+				*d = append(*d, v.partsBefore(ready)...)
 			case now.Sub(v.openedAt) > holdTimeMax:
-				*d = append(*d, v.uncutParts()...)
+				*d = append(*d, v.partsBefore(cut)...)
 			}
 		}
 		for id, v := range t.views {
@@ -266,17 +268,17 @@ func (t *Table) Sweep(now time.Time, lacksDisk func() bool) (hasViews bool) {
 	return hasViews
 }
 
-// uncutParts returns the parts that still wait for the cut. The view's other parts stay: a follower that has missed the
+// partsBefore returns the parts that have not reached a phase. The view's other parts stay: a follower that has missed the
 // cut of one group may lead another.
-func (v *view) uncutParts() (uncut drops) {
+func (v *view) partsBefore(phase phase) (late drops) {
 	for _, p := range v.parts {
 		p.holder.mu.Lock()
-		if p.phase < cut {
-			uncut = append(uncut, droppedPart{p.Part, errNoCut})
+		if p.phase < phase {
+			late = append(late, droppedPart{p.Part, errTooSlow})
 		}
 		p.holder.mu.Unlock()
 	}
-	return uncut
+	return late
 }
 
 // Stats returns the figures of the last Sweep.

@@ -1,0 +1,60 @@
+package reads
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+// rule names a rule of a protocol, which a run may break.
+type rule string
+
+const noRule rule = ""
+
+// model starts with the zero state.
+type model[S comparable] interface {
+	// next passes each successor of a state to visit.
+	next(s S, visit func(next S, step string))
+	// check returns the guarantee that a state violates, if any. isResult is true if there was something to check.
+	check(s S) (violated string, isResult bool)
+}
+
+// search returns the first violation, and a shortest way to it. It fails if no state has a result.
+func search[S comparable](t *testing.T, m model[S]) (violated, trace string) {
+	t.Helper()
+	type origin struct {
+		parent int
+		step   string
+	}
+	queue, origins := make([]S, 1), make([]origin, 1)
+	known, hasResult := map[S]bool{queue[0]: true}, false
+	for i := 0; i < len(queue); i++ {
+		violated, isResult := m.check(queue[i])
+		if hasResult = hasResult || isResult; violated != "" {
+			var steps []string
+			for ; i > 0; i = origins[i].parent {
+				steps = append(steps, origins[i].step)
+			}
+			slices.Reverse(steps)
+			return violated, strings.Join(steps, "; ")
+		}
+		m.next(queue[i], func(next S, step string) {
+			if !known[next] {
+				known[next] = true
+				queue, origins = append(queue, next), append(origins, origin{i, step})
+			}
+		})
+	}
+	if t.Logf("%+v: %d states", m, len(queue)); !hasResult {
+		t.Errorf("%+v never has a result", m)
+	}
+	return "", ""
+}
+
+// wantViolation fails unless a model violates the given guarantee first. If that is empty, it must violate none.
+func wantViolation[S comparable](t *testing.T, m model[S], want string) {
+	t.Helper()
+	if got, trace := search(t, m); got != want {
+		t.Errorf("%+v violates %q, want %q: %s", m, got, want, trace)
+	}
+}

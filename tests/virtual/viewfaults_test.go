@@ -1,0 +1,104 @@
+package virtual
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+)
+
+func TestALargeUpdateNeedsOnlyItsGroups(t *testing.T) {
+	withSkewedGroups(t, func(t *testing.T, c *nodetest.Cluster, kv *client.Client) {
+		tags := keyOfEachGroup(c)
+		var keys []string
+		for i := range 100 {
+			keys = append(keys, fmt.Sprint(tags[0], i))
+		}
+		mustSucceed(t, errorOnly(kv.Put(t.Context(), tags[0], nil)))
+		c.Kill(c.LeaderOf(tags[1]))
+		for _, timeout := range []time.Duration{800 * time.Millisecond, 250 * time.Millisecond} {
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
+			mustSucceed(t, kv.Update(ctx, func(tx *client.Tx) error {
+				tx.Put(keys[0], nil)
+				return errors.Join(tx.Prefetch(keys...), errorOnly(tx.Get(tags[0])))
+			}))
+			cancel()
+		}
+	})
+}
+
+func TestAnUpdateThatLosesItsViewGoesOnWithout(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Bootstrap(1, cluster.Shape{Shards: 4, Groups: 2, Replicas: 1})
+		kv, attempts := c.Client(), 0
+		book := openAccounts(t, kv, 100)
+		mustSucceed(t, kv.Update(t.Context(), func(tx *client.Tx) error {
+			attempts++
+			mustSucceed(t, errors.Join(tx.Prefetch(book[:98]...), errorOnly(tx.Get(book[98]))))
+			c.Stop(0)
+			c.Start(0)
+			c.WaitReady(0)
+			return errorOnly(tx.Get(book[99]))
+		}))
+		if attempts != 2 {
+			t.Errorf("the Update took %d attempts, want 2", attempts)
+		}
+	})
+}
+
+func TestCloseReleasesViews(t *testing.T) {
+	withSkewedGroups(t, func(t *testing.T, c *nodetest.Cluster, kv *client.Client) {
+		mustSucceed(t, errors.Join(kv.View(t.Context(), func(*client.View) error { return nil }), kv.Close()))
+		time.Sleep(time.Second)
+		for i := range c.Nodes {
+			if n := c.Metric(i, "flotilla_views"); n != 0 {
+				t.Errorf("node %d has %v views of a closed client", i, n)
+			}
+		}
+	})
+}
+
+// The condition and the range must hold at one moment. The client has no map when it begins.
+func TestAReadOnlyUpdateChecksItsRangesWithItsConditions(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Bootstrap(1, cluster.Shape{Shards: 4, Groups: 2, Replicas: 1})
+		other, ctx := c.Client(), t.Context()
+		var counts []uint64
+		mustSucceed(t, clientAt(t, c, benchIP, client.Options{}).Update(ctx, func(tx *client.Tx) error {
+			n, err := tx.Count(client.Prefix("{a}"))
+			counts = append(counts, n)
+			tx.Require(client.Exists("flag"))
+			return errors.Join(err, errorOnly(other.Txn().Then(client.PutOp("{a}1", nil), client.PutOp("flag", nil)).Commit(ctx)))
+		}))
+		if fmt.Sprint(counts) != "[0 1]" {
+			t.Errorf("the attempts have counted %v keys, want 0 and then 1", counts)
+		}
+	})
+}
+
+func TestAStepOfAViewTakesNoOperations(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Bootstrap(1, cluster.Shape{Shards: 1, Groups: 1, Replicas: 1})
+		admin := connTo(c, 0)
+		defer admin.close()
+		mustSucceed(t, errorOnly(admin.do("ACL", "SETUSER", "ada", "on", ">password", "+@all", "~a*")))
+		addStep := onRequest(func(q *flotillav1.Request) {
+			if len(q.Ops) > 0 {
+				q.Snapshot = &flotillav1.Snapshot{Step: flotillav1.Snapshot_RENEW}
+			}
+		})
+		kv := clientAt(t, c, benchIP, client.Options{User: "ada", Password: "password"}, addStep)
+		if _, err := keysOfScan(kv.Scan(t.Context(), client.NoSnapshot())); !errors.Is(err, client.ErrInvalid) {
+			t.Errorf("got %v, want ErrInvalid", err)
+		}
+	})
+}
