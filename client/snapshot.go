@@ -67,7 +67,7 @@ func needsSnapshot(c *Client, m *shardmap.Map, options []ReadOption) bool {
 	return c.snapshot == nil && m.Level >= protocol.Level9 && allowSnapshot(options)
 }
 
-func (c *Client) at(s *snapshot.Snapshot) *Client {
+func withSnapshot(c *Client, s *snapshot.Snapshot) *Client {
 	return &Client{shared: c.shared, database: c.database, timeout: c.timeout, snapshot: s}
 }
 
@@ -123,7 +123,7 @@ func (s snapshotRead) checked(ctx context.Context, read func(at *Client) error) 
 	c, m := s.client, s.client.Map()
 	groups := s.scope.Groups(m)
 	if len(groups) == 1 && !s.hasSeveralRequests {
-		if err := read(c.at(snapshot.Single(m))); !errors.Is(err, snapshot.ErrChanged) {
+		if err := read(withSnapshot(c, snapshot.Single(m))); !errors.Is(err, snapshot.ErrChanged) {
 			return err
 		}
 	}
@@ -137,7 +137,7 @@ func (s snapshotRead) checked(ctx context.Context, read func(at *Client) error) 
 		for group, position := range used {
 			indexes[group] = position.Index
 		}
-		if err := read(c.at(snapshot.Checked(m, indexes))); !errors.Is(err, snapshot.ErrChanged) {
+		if err := read(withSnapshot(c, snapshot.Checked(m, indexes))); !errors.Is(err, snapshot.ErrChanged) {
 			return err
 		}
 	}
@@ -228,7 +228,7 @@ func (s snapshotRead) inView(ctx context.Context, read func(at *Client) error) e
 		}
 		err = func() error {
 			defer release()
-			return read(c.at(view))
+			return read(withSnapshot(c, view))
 		}()
 		mayRepeat := !s.isLong || (s.mayRepeat != nil && s.mayRepeat())
 		if !errors.Is(err, ErrViewLost) || !mayRepeat || tick.Sleep(retryCtx, rand.N(reopenPauses.Delay(tries))) != nil {

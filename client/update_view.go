@@ -88,7 +88,7 @@ func (tx *Tx) enterView() error {
 func (tx *Tx) openView(ctx context.Context) error {
 	view, release, err := snapshotRead{client: tx.client, isLong: true}.openView(ctx)
 	if tx.view.isWanted = err == nil; err == nil {
-		tx.view.client, tx.view.release = tx.client.at(view), release
+		tx.view.client, tx.view.release = withSnapshot(tx.client, view), release
 	}
 	return err
 }

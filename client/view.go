@@ -40,7 +40,7 @@ func (c *Client) View(ctx context.Context, f func(v *View) error) error {
 		return fmt.Errorf("view: %w", err)
 	}
 	defer release()
-	return f(&View{c.at(view)})
+	return f(&View{withSnapshot(c, view)})
 }
 
 // View is the state of all keys at one moment. Make it with [Client.View]. It is safe for concurrent use, and valid until

@@ -29,6 +29,7 @@ func allMutants() []*mutant {
 		rightMutants(), userMutants(),
 		etcdMutants(),
 		scanMutants(),
+		viewMutants(),
 		historyMutants(), chaosMutants(),
 	)
 }

@@ -73,13 +73,13 @@ func keyMutants() []*mutant {
 		{
 			name:    "time-not-committed-first",
 			breaks:  "if a key has expired by the leader's clock, the leader commits its time before it answers",
-			changes: in("shardkv/internal/reads/source.go", "a.ChecksClock &&", "false &&"),
+			changes: in("shardkv/internal/reads/source.go", "s.attempt.ChecksClock &&", "false &&"),
 			killers: by(shardkv, "TestALeaderCommitsItsTimeFirst"),
 		},
 		{
 			name:    "read-of-a-shard-that-has-moved",
 			breaks:  "a read checks ownership in the same state from which it answers",
-			changes: in("shardkv/internal/reads/source.go", " || !record.State.Serves():", ":"),
+			changes: in("shardkv/internal/reads/source.go", "!(record.State.Serves() ||", "!(true ||"),
 			killers: by(shardkv, "TestAReadChecksOwnershipInItsOwnState"),
 		},
 		{

@@ -91,7 +91,7 @@ func txnMutants() []*mutant {
 		{
 			name:    "locked-shard-handed-off",
 			breaks:  "a shard is handed off only when none of its keys is locked",
-			changes: in("shardkv/internal/machine/move_export.go", "if n := len(sh.locks); n > 0 {", "if n := len(sh.locks); n < 0 {"),
+			changes: in("shardkv/internal/machine/move_export.go", "len(sh.spanLocks); n > 0 {", "len(sh.spanLocks); n < 0 {"),
 			killers: by(machine, "TestAShardIsDrainedBeforeItLeaves"),
 		},
 		{

@@ -47,6 +47,8 @@ type clients struct {
 	keysEach int
 	// script is what a plainClient evaluates for a random key, instead of any other command.
 	script string
+	// makesTransfers is true if a plainClient sends WATCH, MGET and MULTI instead.
+	makesTransfers bool
 	// workload is the flag of that name of the transactor.
 	workload string
 }
@@ -114,6 +116,8 @@ func (c clients) connect(ctx context.Context, target *testCluster, m mix) (sende
 			switch {
 			case c.script != "":
 				senders = append(senders, c.scriptSender(conn))
+			case c.makesTransfers:
+				senders = append(senders, transferSender(conn))
 			case c.keysEach > 0:
 				senders = append(senders, c.multiKeySender(conn, m))
 			default:

@@ -129,6 +129,7 @@ func transactionRows() []sideRow {
 		goRow("update-skewed", "skewed transfers with Update", "skewed", 1, callers),
 		goRow("update-skewed8", "skewed transfers with Update", "skewed", 8, callers/8),
 		goRow("shared-keys", "Txn on two shared keys", "shared", 1, callers),
+		row("watch", "transfers with WATCH, MGET and MULTI", clients{kind: plainClient, count: callers, depth: 1, makesTransfers: true}, onlyWrites),
 		redisRow("mset2", onlyWrites, 2, callers, 1),
 		redisRow("mset10-pipelines", onlyWrites, 10, callers, pipelineDepth),
 	}

@@ -52,6 +52,29 @@ func (c clients) scriptSender(r redis.Cmdable) sender {
 	}
 }
 
+// transferSender reads two random keys under WATCH, and swaps their values. A conflict counts as no request.
+func transferSender(r *redis.Client) sender {
+	return func(ctx context.Context) (succeeded int, err error) {
+		from, to := keyName(rand.IntN(transactionKeys.count)), keyName(rand.IntN(transactionKeys.count))
+		err = r.Watch(ctx, func(tx *redis.Tx) error {
+			values, err := tx.MGet(ctx, from, to).Result()
+			if err != nil {
+				return err
+			}
+			_, err = tx.TxPipelined(ctx, func(p redis.Pipeliner) error {
+				p.Set(ctx, from, values[1], 0 /* no expiry */)
+				p.Set(ctx, to, values[0], 0 /* no expiry */)
+				return nil
+			})
+			return err
+		}, from, to)
+		if errors.Is(err, redis.TxFailedErr) {
+			return 0, nil
+		}
+		return 1, err
+	}
+}
+
 // countReplies returns what a sender returns for the given commands.
 func countReplies(commands []redis.Cmder) (succeeded int, _ error) {
 	for _, command := range commands {

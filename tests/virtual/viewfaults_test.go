@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -99,6 +101,38 @@ func TestAStepOfAViewTakesNoOperations(t *testing.T) {
 		kv := clientAt(t, c, benchIP, client.Options{User: "ada", Password: "password"}, addStep)
 		if _, err := keysOfScan(kv.Scan(t.Context(), client.NoSnapshot())); !errors.Is(err, client.ErrInvalid) {
 			t.Errorf("got %v, want ErrInvalid", err)
+		}
+	})
+}
+
+// Views open while a transaction has locked a key, and extends it after its old expiry.
+func TestAViewHasAKeyThatIsExtendedAsItExpires(t *testing.T) {
+	withSkewedGroups(t, func(t *testing.T, c *nodetest.Cluster, kv *client.Client) {
+		tags, reader, ctx := keyOfEachGroup(c), c.Client(), t.Context()
+		extended := 0
+		for ttl := 20 * time.Millisecond; ttl < 100*time.Millisecond; ttl += 4 * time.Millisecond {
+			key := fmt.Sprint(tags[2], ttl)
+			mustSucceed(t, errorOnly(reader.Put(ctx, key, nil, client.TTL(ttl))))
+			var missed atomic.Int64
+			var reading sync.WaitGroup
+			for i := range 10 {
+				reading.Go(func() {
+					time.Sleep(time.Duration(i) * 10 * time.Millisecond)
+					if err := reader.View(ctx, func(v *client.View) error { return errorOnly(v.Get(ctx, key)) }); err != nil {
+						missed.Add(1)
+					}
+				})
+			}
+			result, err := kv.Txn().If(client.Exists(key)).Then(client.PutOp(key, nil), client.PutOp(tags[0], nil)).Commit(ctx)
+			mustSucceed(t, err)
+			if reading.Wait(); result.Succeeded {
+				if extended++; missed.Load() > 0 {
+					t.Errorf("%d views lack a key that has never expired", missed.Load())
+				}
+			}
+		}
+		if extended == 0 {
+			t.Error("no key was extended in time")
 		}
 	})
 }

@@ -40,7 +40,7 @@ func (n *node) open(users ...string) {
 	}
 }
 
-// openOld opens views that each pin their own memory, which is a little over 1 MiB.
+// openOld opens views that each pin their own memory, which makes about 160 KiB.
 func (n *node) openOld(users ...string) {
 	for _, user := range users {
 		n.open(user)
@@ -102,12 +102,12 @@ func TestAPartThatDoesNotOpenEnds(t *testing.T) {
 }
 
 func TestTheYoungestCostlyViewOfTheLargestUserGoesFirst(t *testing.T) {
-	n := newNode(t, 5<<20)
+	n := newNode(t, 720<<10)
 	n.openOld("ada", "eve", "eve", "eve", "eve", "ada")
 	n.open("eve")
 	n.wantLeft(n.sweep(0, false), 1, 2, 3, 6, 7)
 	n.wantReason(5, errMemory)
-	if stats := n.table.Stats(); stats.Bytes > 5<<20 || stats.Bytes < 4<<20 || stats.Dropped != 2 || stats.Views != 5 {
+	if stats := n.table.Stats(); stats.Bytes > 720<<10 || stats.Bytes < 640<<10 || stats.Dropped != 2 || stats.Views != 5 {
 		t.Errorf("got %+v, want two dropped views, and the others within the budget", stats)
 	}
 }
