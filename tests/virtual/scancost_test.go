@@ -124,6 +124,7 @@ func TestWhatAScanCosts(t *testing.T) {
 			_, err := kv.Put(t.Context(), tagged[i], nil)
 			mustSucceed(t, err)
 		}
+		count(kv, 10)() // The client's positions are from before these writes.
 		if cost := costOf(c, scan(kv, slices.Concat(tagged, keys[:10]), client.Limit(110))); cost.merged != groups+1 {
 			t.Errorf("a scan of keys with one tag costs %+v, want one further page", cost)
 		}
