@@ -71,12 +71,19 @@ func withSnapshot(c *Client, s *snapshot.Snapshot) *Client {
 	return &Client{shared: c.shared, database: c.database, timeout: c.timeout, snapshot: s}
 }
 
-var errWriteInView = fmt.Errorf("%w: a view is read-only, and nothing in it changes", ErrInvalid)
+var (
+	errWriteInView = fmt.Errorf("%w: a view is read-only", ErrInvalid)
+	errWaitInView  = fmt.Errorf("%w: the read would wait for ever, because nothing in a view changes", ErrInvalid)
+	errViewEnded   = fmt.Errorf("%w: the function of this View has returned", ErrInvalid)
+)
 
 // markForSnapshot makes a request a read of the client's snapshot.
 func markForSnapshot(c *Client, q *flotillav1.Request) error {
 	if slices.ContainsFunc(q.Ops, wire.IsWrite) {
 		return errWriteInView
+	}
+	if c.snapshot.HasEnded.Load() {
+		return errViewEnded
 	}
 	return c.snapshot.Mark(q)
 }

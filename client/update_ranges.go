@@ -16,14 +16,14 @@ import (
 
 var (
 	errRangesTooLarge = fmt.Errorf("%w: a transaction with writes or conditions may scan and count up to %d keys", ErrInvalid, limits.RangeKeysMax)
-	errRangeCommand   = fmt.Errorf("%w: the transaction has changed a collection in the range: scan first", ErrInvalid)
+	errRangeCommand   = fmt.Errorf("%w: the transaction must read a range before it changes a collection in it", ErrInvalid)
 )
 
-// Scan is like [Client.Scan], as a part of the transaction. It sees the earlier writes of the transaction, but cannot
-// follow one to a collection in its range. A ReadOption has no effect. After an error the attempt has failed.
+// Scan is like [Client.Scan], as a part of the transaction. It sees the transaction's earlier Puts and Deletes, and fails
+// if that has changed a collection in the range. A ReadOption has no effect. After an error the attempt has failed.
 //
 // It is a conflict if another client changes, adds or deletes a key of the range. With a Limit or an early break, the
-// range ends at the last key that was yielded. If the transaction writes, its ranges may have 10,000 keys together.
+// range ends at the last key that was yielded. If the transaction has writes or conditions, its ranges may have 10,000 keys together.
 //
 // Use a Prefix with a whole tag, such as "account{ada}". Any other range takes a view, and the commit needs all groups.
 func (tx *Tx) Scan(options ...ScanOption) iter.Seq2[Item, error] {
@@ -182,7 +182,7 @@ func (tx *Tx) writesIn(spec *scanSpec) (written []Item, err error) {
 		switch k := tx.keys[name]; {
 		case !spec.contains(name) || (spec.onlyShard >= 0 && int(shardOfKey(tx.client, []byte(name))) != spec.onlyShard):
 		case k.isChangedByCommand:
-			return nil, errRangeCommand
+			return nil, fmt.Errorf("%w: %q", errRangeCommand, clip(name))
 		case k.lastWrite != nil:
 			written = append(written, *k.lastWrite)
 		}

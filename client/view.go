@@ -17,7 +17,7 @@ var errNoViews = fmt.Errorf("%w: the cluster needs feature level %d: upgrade all
 //
 //   - each transaction whole or not at all,
 //   - each write that was acknowledged before the call,
-//   - with each write, all that its Client had written or read before.
+//   - if it has a write, also everything that the writing Client had written or read before.
 //
 // f may run for hours, but nodes keep old data for it meanwhile. Two nodes of each group have the view, so it survives
 // elections, moves and the loss of any one node. If both lose it, reads fail with [ErrViewLost].
@@ -40,6 +40,7 @@ func (c *Client) View(ctx context.Context, f func(v *View) error) error {
 		return fmt.Errorf("view: %w", err)
 	}
 	defer release()
+	defer view.HasEnded.Store(true)
 	return f(&View{withSnapshot(c, view)})
 }
 

@@ -84,6 +84,7 @@ func (r *Router) handleFailure(now time.Time, c *Call, cause Cause, d detail) {
 	c.state = stateWaiting
 	rule := ruleFor(cause)
 	h := &c.history
+	earlierCause, earlierDetail := h.lastCause, h.detail
 	if !c.wasCutShort(d.kind) {
 		h.lastCause = cause
 		h.detail = d
@@ -130,6 +131,10 @@ func (r *Router) handleFailure(now time.Time, c *Call, cause Cause, d detail) {
 			r.skipMember(c)
 		}
 		if h.redirects < redirectsMax && r.routeHasChanged(c, rule.next) {
+			// A node that names the leader is not why the call fails if that leader then answers too late.
+			if rule.next == actionFollowLeader && !c.allowsAnyReplica() && (earlierCause == causeNone || earlierCause == CauseLocked) {
+				h.lastCause, h.detail = earlierCause, earlierDetail
+			}
 			h.redirects++
 			r.start(now, c)
 			return

@@ -243,6 +243,23 @@ func TestANamedLeaderIsAskedAtOnceAndRemembered(t *testing.T) {
 	b.takeRequest(3)
 }
 
+func TestARedirectIsNotTheCauseOfATimeout(t *testing.T) {
+	for _, want := range []Cause{causeNone, CauseLocked} {
+		b := newBench(t)
+		c := b.submit(get(0))
+		if want == CauseLocked {
+			b.answer(b.takeRequest(1), flotillav1.Code_BUSY, func(p *flotillav1.Response) { p.Locked = true })
+			b.advanceTime()
+		}
+		b.answer(b.takeRequest(1), flotillav1.Code_NOT_LEADER, leaderIs(3))
+		b.takeRequest(3)
+		b.do(func() { b.r.Cancel(b.now, c, ReasonDeadline) })
+		if got := b.expectFailure(ReasonDeadline, false /* mayHaveEffect */).Last; got != want {
+			t.Errorf("the cause is %q, want %q", got, want)
+		}
+	}
+}
+
 func TestALateNotLeaderDoesNotUnseatTheNewLeader(t *testing.T) {
 	b := newBench(t)
 	b.submit(get(0))

@@ -418,6 +418,9 @@ func TestAViewOnlyReads(t *testing.T) {
 			if last, err := v.Stream("feed").LastID(ctx); last != id || err != nil {
 				t.Errorf("the last ID is %q (error %v), want %q", last, err, id)
 			}
+			if entries, err := v.Stream("feed").Read(ctx, "0", 5); len(entries) != 1 || err != nil {
+				t.Errorf("the stream has %v (error %v), want its first entry", entries, err)
+			}
 			for _, err := range []error{v.Hash("h").Put(ctx, "f", nil), errorOnly(v.Stream("feed").Read(ctx, id, 1))} {
 				if !errors.Is(err, client.ErrInvalid) {
 					t.Errorf("got %v, want ErrInvalid", err)
@@ -429,7 +432,7 @@ func TestAViewOnlyReads(t *testing.T) {
 			return nil
 		}))
 		time.Sleep(time.Second)
-		if _, err := ended.Get(ctx, "short"); !errors.Is(err, client.ErrViewLost) || c.Metric(0, "flotilla_views") != 0 {
+		if _, err := ended.Get(ctx, "short"); !errors.Is(err, client.ErrInvalid) || c.Metric(0, "flotilla_views") != 0 {
 			t.Errorf("after its end, the view gives %v, and the node has %v views", err, c.Metric(0, "flotilla_views"))
 		}
 	})

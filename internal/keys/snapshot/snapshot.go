@@ -51,7 +51,9 @@ type Snapshot struct {
 	Map *shardmap.Map
 	// IsView is true if an Opening has made the snapshot, so that its reads do not fail with ErrChanged.
 	IsView bool
-	marks  map[raft.GroupID]*flotillav1.Snapshot
+	// HasEnded is for the owner of a view that others may still refer to.
+	HasEnded atomic.Bool
+	marks    map[raft.GroupID]*flotillav1.Snapshot
 	// isSingle is true if the snapshot allows one request, and isUsed once it has had that.
 	isSingle bool
 	isUsed   atomic.Bool

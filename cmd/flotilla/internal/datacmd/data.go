@@ -29,7 +29,7 @@ type dataFlags struct {
 // afterwards. Commands that print a result add -o themselves.
 func (d *dataFlags) add(command *cobra.Command, run func(ctx context.Context, c *client.Client, out io.Writer, args []string) error) *cobra.Command {
 	d.keys.Add(command.Flags())
-	command.Flags().DurationVar(&d.timeout, "timeout", cli.DataTimeoutDefault, "give up after this time; by default, large transfers get longer")
+	command.Flags().DurationVar(&d.timeout, "timeout", cli.DataTimeoutDefault, "give up after this time; by default, large transfers get more time")
 	command.RunE = func(cmd *cobra.Command, args []string) error {
 		return d.withClient(cmd, func(ctx context.Context, c *client.Client) error { return run(ctx, c, cmd.OutOrStdout(), args) })
 	}

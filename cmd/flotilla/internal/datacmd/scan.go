@@ -36,7 +36,7 @@ tab, and the value. Keys and values that are not plain text are quoted. With
 A collection, such as a hash, is listed with an empty value. -o json has its type.
 
 Without PREFIX or flags it lists all keys of database 0. The list shows one
-moment, however long it takes.
+moment. Without --timeout, it may take any time while keys arrive.
 
 To get the next page of a list with --limit, repeat the command with --after
 and the last key. Add --keys quoted if that key was printed in quotes. That
@@ -102,9 +102,12 @@ func (s *scanCommand) run(ctx context.Context, c *client.Client, out io.Writer, 
 	count, lastKey := 0, ""
 	for item, err := range c.Scan(ctx, s.options()...) {
 		if interrupted, ok := errors.AsType[*client.ScanInterruptedError](err); ok {
-			return fmt.Errorf("%w. To list the other keys as of a later moment, add %s", interrupted.Unwrap(), s.keys.FlagFor("--after", lastKey))
+			err = interrupted.Unwrap()
 		}
 		if err != nil {
+			if count > 0 {
+				fmt.Fprintf(s.stderr, "The list is incomplete. To list the other keys as of a later moment, add %s\n", s.keys.FlagFor("--after", lastKey))
+			}
 			return err
 		}
 		if count > 0 && count == s.limit {
