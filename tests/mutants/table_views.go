@@ -18,6 +18,12 @@ func viewMutants() []*mutant {
 			killers: by(views, "TestAPartHasTheLastStateOfItsCut"),
 		},
 		{
+			name:    "holder-misses-a-moment",
+			breaks:  "a replica that holds commits each entry on its own",
+			changes: in("shardkv/machine.go", "EndsBatch() bool { return m.isHolding }", "EndsBatch() bool { return false }"),
+			killers: by("./tests/sim", "TestViews"),
+		},
+		{
 			name:    "view-lacks-a-decided-intent",
 			breaks:  "an intent that was decided by the cut adds its writes to a view",
 			changes: in(part, "case r.DecidedAt > p.moment:", "case r.DecidedAt >= p.moment:"),

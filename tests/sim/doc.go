@@ -10,6 +10,7 @@
 //	make sim ONLY=transactions        small clusters that run mostly transactions
 //	make sim ONLY=races               small clusters in which programs and plain writes use the same keys
 //	make sim ONLY=reads               small clusters in which read-only programs meet locks
+//	make sim ONLY=views               small clusters in which nodes open views beside transactions
 //	make sim ONLY=scans               replicas serve merged pages from tiny caches of names
 //	make sim ONLY=unreadable          parts of the states become unreadable or wrong, and must be repaired
 //	make soak DURATION=1h             new seeds until the time is over
@@ -175,6 +176,8 @@
 //	All or Nothing         a transaction is undone exactly if an operation of its branch fails (undone.go)
 //	Backup                 a backup can be rebuilt, and holds the keys of one point in an order of all
 //	                       transactions that respects each client's own order (backup.go, txn_check.go)
+//	Views                  are equal at leader and spare, have all acknowledged writes, and are checked like backups
+//	                       (views.go)
 //	Held Clock             no replica of a standby lacks a key that expires after its held clock (standby.go)
 //	Acknowledged Writes    are still there at the end (history_check.go)
 //	Lost Updates           a program overwrites no write that came after its read (races.go)

@@ -95,6 +95,9 @@ func (w *world) beginFaults() {
 	default:
 		w.newWatcher()
 		w.beginBackups()
+		if w.options.Views {
+			beginViews(w)
+		}
 		w.beginFreezes()
 	}
 	if w.options.Races {

@@ -442,6 +442,12 @@ func (m watchedMachine) SetDamage(d raft.Damage) {
 	}
 }
 
+// EndsBatch implements multiraft.BatchEnder.
+func (m watchedMachine) EndsBatch() bool {
+	ender, ok := m.StateMachine.(multiraft.BatchEnder)
+	return ok && ender.EndsBatch()
+}
+
 // Preface implements multiraft.Prefacer.
 func (m watchedMachine) Preface(stamp int64) []byte {
 	if prefacer, ok := m.StateMachine.(multiraft.Prefacer); ok {

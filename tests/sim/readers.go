@@ -25,12 +25,17 @@ func onlyReads(w *world) {
 	w.profile.faultEvery = 3 * time.Second
 	w.profile.duration = 3 * time.Second
 	w.profile.openCallsMax = 4
-	if p := &w.profile; p.sessionsMax > 0 {
-		// The Decide of a batch needs its own session and those of all its programs at once. Real groups have that room.
-		p.sessionsMax = p.clients*p.shards + 1
-	}
+	w.profile.makeRoomForBatches()
 	w.rollout = rollout{release: newRelease, level: newRelease}
 	w.txns = txnProfile{percent: 100, accounts: 8, readPercent: 100, decisionDelayMax: 200 * time.Millisecond}
+}
+
+// makeRoomForBatches is for runs with late decisions, in which programs pile up. The Decide of a batch needs its own session
+// and those of all its programs at once. Real groups have that room.
+func (p *profile) makeRoomForBatches() {
+	if p.sessionsMax > 0 {
+		p.sessionsMax = p.clients*p.shards + 1
+	}
 }
 
 // aimsAt reports whether o is a transfer at which the client aims operations now.

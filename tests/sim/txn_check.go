@@ -158,7 +158,7 @@ func (hc *historyChecker) checkCycles() {
 	if anomaly := cycles.Check(hc.cycleTxns(false /* withBackups */)); anomaly != nil {
 		hc.fail("Strict Serializability", "%v", anomaly)
 	}
-	if hc.counts.Backups == 0 {
+	if hc.counts.Backups+hc.counts.Views == 0 {
 		return
 	}
 	if anomaly := cycles.Check(hc.cycleTxns(true /* withBackups */)); anomaly != nil {

@@ -22,6 +22,8 @@ type Options struct {
 	Races bool
 	// Reads selects small runs in which read-only programs meet the locks of transactions. See readers.go.
 	Reads bool
+	// Views runs small clusters in which nodes open views beside transactions; see views.go.
+	Views bool
 	// Standby runs the cluster as a standby, with a held clock and without
 	// clients. See standby.go.
 	Standby bool
@@ -101,8 +103,8 @@ type Counts struct {
 	Merged, MergedKeys int
 	// DeposedScans counts the first scans of locks at leaders that did not know of their successors.
 	DeposedScans int
-	// Backups counts completed backups.
-	Backups int
+	// Backups counts completed backups, and Views the views that were read.
+	Backups, Views int
 	// Thaws counts the requests to thaw a frozen group.
 	Thaws int
 	// Held counts the checks of keys that would have expired without a held
@@ -173,6 +175,7 @@ func (c *Counts) Add(o Counts) {
 	c.Refused += o.Refused
 	c.Mismatches += o.Mismatches
 	c.Backups += o.Backups
+	c.Views += o.Views
 	c.Thaws += o.Thaws
 	c.Held += o.Held
 	c.Spread += o.Spread
@@ -310,6 +313,9 @@ func newWorld(o Options) *world {
 	}
 	if o.Reads {
 		onlyReads(w)
+	}
+	if o.Views {
+		onlyViews(w)
 	}
 	if o.Standby {
 		w.onlyStandby()
