@@ -111,7 +111,7 @@ func TestAViewHasAKeyThatIsExtendedAsItExpires(t *testing.T) {
 		tags, reader, ctx := keyOfEachGroup(c), c.Client(), t.Context()
 		extended := 0
 		for ttl := 20 * time.Millisecond; ttl < 100*time.Millisecond; ttl += 4 * time.Millisecond {
-			key := fmt.Sprint(tags[2], ttl)
+			key := fmt.Sprint(tags[0], ttl) // The highest group decides, and the others lock.
 			mustSucceed(t, errorOnly(reader.Put(ctx, key, nil, client.TTL(ttl))))
 			var missed atomic.Int64
 			var reading sync.WaitGroup
@@ -123,7 +123,7 @@ func TestAViewHasAKeyThatIsExtendedAsItExpires(t *testing.T) {
 					}
 				})
 			}
-			result, err := kv.Txn().If(client.Exists(key)).Then(client.PutOp(key, nil), client.PutOp(tags[0], nil)).Commit(ctx)
+			result, err := kv.Txn().If(client.Exists(key)).Then(client.PutOp(key, nil), client.PutOp(tags[2], nil)).Commit(ctx)
 			mustSucceed(t, err)
 			if reading.Wait(); result.Succeeded {
 				if extended++; missed.Load() > 0 {
