@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/assert"
 	"github.com/flotilla-kv/flotilla/internal/keys/snapshot"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -112,7 +113,8 @@ func (v *viewer) readKeys(view *snapshot.Snapshot) {
 	var requests []*flotillav1.Request
 	for _, get := range v.read.then {
 		q := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte(get.key)}}}}}
-		_ = view.Mark(q) // A view has each key of its scope.
+		err := view.Mark(q)
+		assert.That(err == nil, "a view lacks key %s of its scope: %v", get.key, err)
 		for _, node := range []uint64{q.Snapshot.Nodes[0], q.Snapshot.Nodes[len(q.Snapshot.Nodes)-1]} {
 			atNode := proto.CloneOf(q)
 			atNode.Snapshot.Nodes = []uint64{node}

@@ -11,6 +11,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
@@ -133,6 +134,32 @@ func TestAViewHasAKeyThatIsExtendedAsItExpires(t *testing.T) {
 		}
 		if extended == 0 {
 			t.Error("no key was extended in time")
+		}
+	})
+}
+
+// A large string takes a request of its own, so its page needs a view. Plain gRPC clients get only its type.
+func TestEachKindOfScanFindsALargeString(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Bootstrap(1, cluster.Shape{Shards: 4, Groups: 2, Replicas: 1})
+		const prefix, size = "large/", 1 << 20
+		kv, ctx := c.Client(), t.Context()
+		mustSucceed(t, errorOnly(kv.Put(ctx, prefix+"{a}", make([]byte, size))))
+		for _, option := range []client.ScanOption{client.Prefix(prefix), client.Prefix(prefix + "{a}"), client.Limit(5)} {
+			bytes := 0
+			for item, err := range kv.Scan(ctx, option) {
+				mustSucceed(t, err)
+				bytes += len(item.Value)
+			}
+			if bytes != size {
+				t.Errorf("a scan returns %d bytes, want %d", bytes, size)
+			}
+		}
+		scan := &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Prefix: []byte(prefix)}}}
+		r, err := flotillav1.NewKVClient(c.Conn(0)).Do(ctx, &flotillav1.Request{Ops: []*flotillav1.Op{scan}})
+		if mustSucceed(t, err); r.Code != flotillav1.Code_OK || len(r.Results[0].Pairs) != 1 || r.Results[0].Pairs[0].Type != largestring.Type {
+			t.Errorf("a scan without routing gets %v %q, or no pair with the type of a large string", r.Code, r.Message)
 		}
 	})
 }
