@@ -1,9 +1,11 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -36,8 +38,11 @@ const (
 // reopenPauses bounds the random pause before a view is opened again.
 var reopenPauses = backoff.Backoff{First: time.Millisecond, Max: 200 * time.Millisecond}
 
-// errShardsMoving is why an opening has to start again.
-var errShardsMoving = fmt.Errorf("%w: shards were moving each time that a view was opened", ErrBusy)
+// Why an opening has to start again.
+var (
+	errShardsMoving = fmt.Errorf("%w: shards were moving each time that a view was opened", ErrBusy)
+	errNoSpare      = errors.New("a follower could not keep the view")
+)
 
 // clientViews is what a client knows of all its views.
 type clientViews struct {
@@ -249,10 +254,10 @@ func (s snapshotRead) openView(ctx context.Context) (view *snapshot.Snapshot, re
 	c := s.client
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
-	var peers []raft.GroupID
+	var opening *snapshot.Opening
 	for tries := 0; ; tries++ {
 		m := c.maps.Current()
-		opening := snapshot.Open(s.openingOptions(m, peers))
+		opening = snapshot.Open(s.openingOptions(ctx, m, opening))
 		if view, err = runOpening(ctx, c, opening); err == nil {
 			return view, keepView(c, opening), nil
 		}
@@ -260,22 +265,23 @@ func (s snapshotRead) openView(ctx context.Context) (view *snapshot.Snapshot, re
 		switch {
 		case errors.Is(err, errShardsMoving):
 			c.maps.Refresh(m.Revision)
-		case !errors.Is(err, ErrViewLost):
+		case !errors.Is(err, ErrViewLost) && !errors.Is(err, errNoSpare):
 			return nil, nil, err
 		}
-		peers = opening.Peers()
 		if tick.Sleep(ctx, rand.N(reopenPauses.Delay(tries))) != nil {
 			return nil, nil, interruptedError(ctx.Err(), err.Error(), ErrUnavailable)
 		}
 	}
 }
 
-func (s snapshotRead) openingOptions(m *shardmap.Map, peers []raft.GroupID) snapshot.Options {
+func (s snapshotRead) openingOptions(ctx context.Context, m *shardmap.Map, earlier *snapshot.Opening) snapshot.Options {
 	c := s.client
-	isUnknown := func(id raft.GroupID) bool { _, ok := m.Group(id); return !ok }
-	o := snapshot.Options{ID: rand.Uint64() | 1, Map: m, Scope: s.scope, Peers: slices.DeleteFunc(peers, isUnknown)}
+	o := snapshot.Options{ID: rand.Uint64() | 1, Map: m, Scope: s.scope, Earlier: earlier, TimeLeft: math.MaxInt64}
 	if !s.isLong {
 		return o
+	}
+	if deadline, ok := ctx.Deadline(); ok {
+		o.TimeLeft = time.Until(deadline)
 	}
 	o.Members = func(group raft.GroupID) []raft.NodeID {
 		c.mu.Lock()
@@ -291,16 +297,20 @@ func (s snapshotRead) openingOptions(m *shardmap.Map, peers []raft.GroupID) snap
 	return o
 }
 
-func runOpening(ctx context.Context, c *Client, opening *snapshot.Opening) (_ *snapshot.Snapshot, err error) {
+func runOpening(ctx context.Context, c *Client, opening *snapshot.Opening) (*snapshot.Snapshot, error) {
+	var leaderErr, spareErr error
 	for requests := opening.Next(); len(requests) > 0; requests = opening.Next() {
 		for i, a := range withStoredNames(c).doAllIn(ctx, nil, requests) {
-			if a.err == nil {
+			switch {
+			case a.err == nil:
 				opening.Take(requests[i], a.response)
-			} else if err == nil && snapshot.IsNeeded(requests[i]) {
-				err = a.err
+			case opening.Fail(requests[i]):
+				spareErr = fmt.Errorf("%w: %w", errNoSpare, a.err)
+			default:
+				leaderErr = cmp.Or(leaderErr, a.err)
 			}
 		}
-		if err != nil {
+		if err := cmp.Or(leaderErr, spareErr); err != nil {
 			return nil, err
 		}
 	}

@@ -195,7 +195,7 @@ func (c *call) hold(q *flotillav1.Request, u *access.User) {
 	g.host().ReadIndex(g.id, multiraft.ReadOptions{}, begin)
 }
 
-// cut makes the group pass the cut, so that no later entry has that moment, and then lists its shards.
+// cut makes the group pass the cut, so that no later entry has that moment. It lists the shards once the part is ready.
 func (c *call) cut(q *flotillav1.Request) {
 	g, part := c.group, c.part.Load()
 	moment := q.Snapshot.Cut
@@ -203,13 +203,8 @@ func (c *call) cut(q *flotillav1.Request) {
 		c.answer(busy("the cut %d is too late", moment))
 		return
 	}
-	needsEntry := part.Cut(moment)
-	if q.Snapshot.Spare {
-		c.answer(new(flotillav1.Response))
-		return
-	}
 	c.server.wheel.add(c, serverTimeout(q.TimeoutMs))
-	if needsEntry {
+	if needsEntry := part.Cut(moment); needsEntry && !q.Snapshot.Spare {
 		g.host().ProposeUrgent(g.id, machine.EncodeCommand(machine.TimeOnly{Moment: moment + 1}), func(r multiraft.Result) {
 			if r.Err != nil {
 				c.answer(viewLost(c.server, r.Err))
@@ -218,10 +213,14 @@ func (c *call) cut(q *flotillav1.Request) {
 	}
 	r := &read{call: c, group: g, form: reads.CutShards{}, part: part}
 	r.attempt.NeedsGoroutine = true
-	r.queueWhenReady()
+	if r.queueWhenReady() && q.Snapshot.Spare {
+		// A follower may learn of a commit late, and applies it late, unless a read waits.
+		g.host().ReadIndex(g.id, multiraft.ReadOptions{Follower: true}, func(raft.Index, error) {})
+	}
 }
 
-// queueWhenReady is begin for a read of a view. It returns true if the read has to wait.
+// queueWhenReady is begin for a read of a view, which needs neither a read index nor the group's leader.Group. It returns
+// true if the read has to wait.
 func (r *read) queueWhenReady() (waits bool) {
 	return r.part.AwaitReady(func(err error) {
 		if err != nil {
@@ -230,14 +229,6 @@ func (r *read) queueWhenReady() (waits bool) {
 		}
 		r.queue()
 	})
-}
-
-// beginInView starts a read of a view. It needs neither a read index nor the group's leader.Group.
-func (r *read) beginInView() {
-	if g := r.group; r.queueWhenReady() {
-		// This is a spare. A follower may learn of a commit late, and applies it late, unless a read waits.
-		g.host().ReadIndex(g.id, multiraft.ReadOptions{Follower: true}, func(raft.Index, error) {})
-	}
 }
 
 // refuseLockedView ends a call whose time is up if its view waits for a transaction. It returns false otherwise.

@@ -66,6 +66,12 @@ func viewMutants() []*mutant {
 			killers: by("./internal/keys/snapshot", "TestTheCutIsTheHighestMoment"),
 		},
 		{
+			name:    "spare-is-not-confirmed",
+			breaks:  "a view opens only when its spares can be read",
+			changes: in("client/snapshot.go", `spareErr = fmt.Errorf("%w: %w", errNoSpare, a.err)`, ""),
+			killers: by(virtual, "TestAViewFindsASpare"),
+		},
+		{
 			name:    "checked-read-ignores-changes",
 			breaks:  "a checked read is refused if its keys have changed since its position",
 			changes: in("shardkv/internal/reads/snapshot.go", "return isVisible && r.dependsOn(response, e)", "return isVisible && false"),

@@ -33,6 +33,7 @@ func onlyViews(w *world) {
 // viewer opens one view, and reads it. It gives up after any error of a leader.
 type viewer struct {
 	node    *node
+	options snapshot.Options
 	opening *snapshot.Opening
 	beganAt time.Duration
 	// read has a get for each key of the view.
@@ -61,7 +62,7 @@ func newViewer(n *node) *viewer {
 		shards := map[uint32]bool{w.rng.Uint32N(uint32(len(m.Shards))): true, w.rng.Uint32N(uint32(len(m.Shards))): true}
 		o.Scope.Shards = slices.Sorted(maps.Keys(shards))
 	}
-	v := &viewer{node: n, opening: snapshot.Open(o), beganAt: w.now, read: w.txnBuilder.readAll()}
+	v := &viewer{node: n, options: o, opening: snapshot.Open(o), beganAt: w.now, read: w.txnBuilder.readAll()}
 	v.read.then = slices.DeleteFunc(v.read.then, func(get *op) bool {
 		return len(o.Scope.Shards) > 0 && !slices.Contains(o.Scope.Shards, uint32(shardmap.Shard([]byte(get.key), len(m.Shards))))
 	})
@@ -99,10 +100,15 @@ func (v *viewer) open() {
 		for i, r := range responses {
 			if r != nil {
 				v.opening.Take(requests[i], r)
-			} else if snapshot.IsNeeded(requests[i]) {
+			} else if !v.opening.Fail(requests[i]) {
 				v.release()
 				return
 			}
+		}
+		if slices.Contains(responses, nil) {
+			v.release()
+			v.options.ID, v.options.Earlier = v.node.w.rng.Uint64()|1, v.opening
+			v.opening = snapshot.Open(v.options)
 		}
 		v.open()
 	})

@@ -163,3 +163,52 @@ func TestEachKindOfScanFindsALargeString(t *testing.T) {
 		}
 	})
 }
+
+// TestAViewFindsASpare disturbs the followers while a view opens, and then kills the leader.
+func TestAViewFindsASpare(t *testing.T) {
+	cutFromLeader := func(c *nodetest.Cluster, leader, follower int) {
+		c.Net.Cut(c.Nodes[leader].Host, c.Nodes[follower].Host)
+	}
+	for name, disturb := range map[string]func(c *nodetest.Cluster, leader, first, second int){
+		"both answer late": func(c *nodetest.Cluster, _, first, second int) {
+			c.Net.SetDelay(c.Nodes[first].Host, benchIP, 700*time.Millisecond)
+			c.Net.SetDelay(c.Nodes[second].Host, benchIP, 700*time.Millisecond)
+		},
+		"the first misses the cut":  func(c *nodetest.Cluster, leader, first, _ int) { cutFromLeader(c, leader, first) },
+		"the second misses the cut": func(c *nodetest.Cluster, leader, _, second int) { cutFromLeader(c, leader, second) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withOneGroup(t, func(t *testing.T, c *nodetest.Cluster, kv *client.Client, leader int) {
+				disturb(c, leader, (leader+1)%3, (leader+2)%3)
+				mustSucceed(t, kv.View(t.Context(), func(v *client.View) error {
+					c.Kill(leader)
+					c.Isolate((leader + 1) % 3) // Without a majority, no follower can catch up.
+					return errorOnly(v.Get(t.Context(), "key"))
+				}))
+			})
+		})
+	}
+}
+
+func TestAViewOpensIfNoFollowerCanBeReached(t *testing.T) {
+	withOneGroup(t, func(t *testing.T, c *nodetest.Cluster, kv *client.Client, leader int) {
+		c.Net.Cut(benchIP, c.Nodes[(leader+1)%3].Host)
+		c.Net.Cut(benchIP, c.Nodes[(leader+2)%3].Host)
+		for _, timeout := range []time.Duration{time.Minute, 6 * time.Second, 1500 * time.Millisecond} {
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
+			mustSucceed(t, kv.View(ctx, func(v *client.View) error { return errorOnly(v.Get(ctx, "key")) }))
+			cancel()
+		}
+	})
+}
+
+// withOneGroup starts three nodes with one key.
+func withOneGroup(t *testing.T, test func(t *testing.T, c *nodetest.Cluster, kv *client.Client, leader int)) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Bootstrap(3, cluster.Shape{Shards: 4, Groups: 1})
+		kv := clientAt(t, c, benchIP, client.Options{})
+		mustSucceed(t, errorOnly(kv.Put(t.Context(), "key", nil)))
+		test(t, c, kv, c.LeaderOf("key"))
+	})
+}

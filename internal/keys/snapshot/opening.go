@@ -11,10 +11,10 @@ import (
 )
 
 const (
-	// spareTimeout is how long an opening waits for a follower. It can do without it.
-	spareTimeout = 500 * time.Millisecond
-	// spareRoundsMax limits the followers of a group that are asked.
-	spareRoundsMax = 2
+	// An opening waits only briefly for a follower, because another one can take its place. It waits longer if it has to ask
+	// one that has failed before. If all followers have failed twice, the view has no spare of their group.
+	firstSpareTimeout  = 500 * time.Millisecond
+	secondSpareTimeout = 2 * time.Second
 )
 
 // Options describe a view.
@@ -23,8 +23,10 @@ type Options struct {
 	ID    uint64
 	Map   *shardmap.Map
 	Scope Scope
-	// Peers lists groups to include besides the owners of the scope; see Opening.Peers.
-	Peers []raft.GroupID
+	// Earlier is the previous opening of the same read, which has failed. It may be nil.
+	Earlier *Opening
+	// TimeLeft is how long the caller can still wait. If that is short, no follower is asked twice.
+	TimeLeft time.Duration
 	// Members returns the nodes of a group that may keep a spare of the view, the best first. If it is nil, the view has no
 	// spares, and is lost as soon as one of its nodes cannot be reached.
 	Members func(raft.GroupID) []raft.NodeID
@@ -33,72 +35,111 @@ type Options struct {
 }
 
 // Opening opens a view. The caller sends the requests of Next, passes their responses to Take, and repeats that until Next
-// returns none. It must give up if a request fails that IsNeeded.
+// returns none. If a request fails, the caller passes it to Fail, and needs a new opening.
 type Opening struct {
 	options Options
 	groups  map[raft.GroupID]*group
-	rounds  int
+	stage   stage
 	// cut is the highest moment of any response to HOLD. A router adds the highest one that its client has seen.
-	cut   int64
-	isCut bool
+	cut int64
 	// nodes has a group for each node that may have a part of the view.
 	nodes map[raft.NodeID]raft.GroupID
+	// failures counts how often each follower has failed, also in earlier openings.
+	failures map[follower]int
+}
+
+// stage says which requests an opening has sent last.
+type stage byte
+
+const (
+	holding stage = iota
+	cuttingLeaders
+	// Spares come last, when all that they need is committed. So they can respond when they are ready to be read.
+	cuttingSpares
+)
+
+type follower struct {
+	group raft.GroupID
+	node  raft.NodeID
 }
 
 // group is what an opening knows of a group.
 type group struct {
 	// leader and spare are the nodes that hold the view, or 0.
 	leader, spare raft.NodeID
-	// members are those that have not been asked for a spare yet.
-	members []raft.NodeID
-	shards  *flotillav1.CutShards
+	// candidates are the nodes that may keep the spare, the best first.
+	candidates []raft.NodeID
+	shards     *flotillav1.CutShards
 }
 
 // Open begins an opening.
 func Open(options Options) *Opening {
-	o := &Opening{options: options, groups: make(map[raft.GroupID]*group), nodes: make(map[raft.NodeID]raft.GroupID)}
-	for _, id := range slices.Concat(sortedGroups(options.Scope.Groups(options.Map)), options.Peers) {
-		o.groups[id] = new(group)
-		if options.Members != nil {
-			o.groups[id].members = options.Members(id)
-		}
+	o := &Opening{
+		groups: make(map[raft.GroupID]*group), nodes: make(map[raft.NodeID]raft.GroupID), failures: make(map[follower]int),
+	}
+	ids := sortedGroups(options.Scope.Groups(options.Map))
+	if earlier := options.Earlier; earlier != nil {
+		ids, o.failures = append(ids, earlier.peers(options.Map)...), earlier.failures
+	}
+	options.Earlier = nil // A chain of openings would grow with each retry.
+	o.options = options
+	for _, id := range ids {
+		o.groups[id] = &group{candidates: o.candidates(id)}
 	}
 	return o
 }
 
-// IsNeeded reports whether a view cannot be opened without the response to a request.
-func IsNeeded(q *flotillav1.Request) bool { return !q.Snapshot.Spare }
+func (o *Opening) candidates(id raft.GroupID) []raft.NodeID {
+	if o.options.Members == nil {
+		return nil
+	}
+	failuresMax := 1
+	if o.options.TimeLeft < 2*secondSpareTimeout {
+		failuresMax = 0
+	}
+	failures := func(node raft.NodeID) int { return o.failures[follower{id, node}] }
+	nodes := slices.DeleteFunc(o.options.Members(id), func(node raft.NodeID) bool { return failures(node) > failuresMax })
+	slices.SortStableFunc(nodes, func(a, b raft.NodeID) int { return failures(a) - failures(b) })
+	return nodes
+}
 
 // Next returns the requests of the next round.
 func (o *Opening) Next() (requests []*flotillav1.Request) {
-	o.rounds++
-	if o.isCut {
-		return nil
+	switch o.stage {
+	case holding:
+		if requests = o.holds(); len(requests) > 0 {
+			return requests
+		}
+		o.stage = cuttingLeaders
+		for _, id := range sortedGroups(o.groups) {
+			requests = append(requests, toNode(o.request(flotillav1.Snapshot_CUT, id), o.groups[id].leader))
+		}
+	case cuttingLeaders:
+		o.stage = cuttingSpares
+		for _, id := range sortedGroups(o.groups) {
+			if spare := o.groups[id].spare; spare != 0 {
+				requests = append(requests, o.asSpare(o.request(flotillav1.Snapshot_CUT, id), spare))
+			}
+		}
 	}
+	return requests
+}
+
+// holds returns the requests for the replicas that do not hold yet.
+func (o *Opening) holds() (requests []*flotillav1.Request) {
 	for _, id := range sortedGroups(o.groups) {
 		g := o.groups[id]
-		if o.rounds == 1 {
+		if g.leader == 0 {
 			requests = append(requests, o.hold(id))
 		}
-		if g.spare == g.leader { // The router did not know the leader.
+		if g.spare == g.leader { // The best candidate has turned out to be the leader.
 			g.spare = 0
 		}
-		g.members = slices.DeleteFunc(g.members, func(node raft.NodeID) bool { return node == g.leader })
-		if g.spare == 0 && len(g.members) > 0 && o.rounds <= spareRoundsMax {
-			requests = append(requests, asSpare(o.hold(id), g.members[0]))
-			o.nodes[g.members[0]] = id
-			g.members = g.members[1:]
-		}
-	}
-	if len(requests) > 0 {
-		return requests
-	}
-	o.isCut = true
-	for _, id := range sortedGroups(o.groups) {
-		g := o.groups[id]
-		requests = append(requests, toNode(o.request(flotillav1.Snapshot_CUT, id), g.leader))
-		if g.spare != 0 {
-			requests = append(requests, asSpare(o.request(flotillav1.Snapshot_CUT, id), g.spare))
+		g.candidates = slices.DeleteFunc(g.candidates, func(node raft.NodeID) bool { return node == g.leader })
+		if g.spare == 0 && len(g.candidates) > 0 {
+			requests = append(requests, o.asSpare(o.hold(id), g.candidates[0]))
+			o.nodes[g.candidates[0]] = id
+			g.candidates = g.candidates[1:]
 		}
 	}
 	return requests
@@ -121,9 +162,12 @@ func toNode(q *flotillav1.Request, node raft.NodeID) *flotillav1.Request {
 	return q
 }
 
-func asSpare(q *flotillav1.Request, node raft.NodeID) *flotillav1.Request {
-	q.Snapshot.Spare = true
-	q.TimeoutMs = uint32(spareTimeout.Milliseconds())
+func (o *Opening) asSpare(q *flotillav1.Request, node raft.NodeID) *flotillav1.Request {
+	timeout := firstSpareTimeout
+	if o.failures[follower{raft.GroupID(q.Snapshot.Group), node}] > 0 {
+		timeout = secondSpareTimeout
+	}
+	q.Snapshot.Spare, q.TimeoutMs = true, uint32(timeout.Milliseconds())
 	return toNode(q, node)
 }
 
@@ -131,8 +175,8 @@ func asSpare(q *flotillav1.Request, node raft.NodeID) *flotillav1.Request {
 func (o *Opening) Take(q *flotillav1.Request, r *flotillav1.Response) {
 	id, node := raft.GroupID(q.Snapshot.Group), raft.NodeID(r.GetNode())
 	switch g := o.groups[id]; {
-	case o.isCut && q.Snapshot.Spare:
-	case o.isCut:
+	case o.stage == cuttingSpares:
+	case o.stage == cuttingLeaders:
 		g.shards = r.GetCutShards()
 	case q.Snapshot.Spare:
 		g.spare = node
@@ -142,6 +186,14 @@ func (o *Opening) Take(q *flotillav1.Request, r *flotillav1.Response) {
 		o.cut = max(o.cut, r.GetMoment())
 		o.nodes[node] = id
 	}
+}
+
+// Fail takes a request of the last round that has failed. It returns true if the next opening can do without its node.
+func (o *Opening) Fail(q *flotillav1.Request) (isReplaceable bool) {
+	if q.Snapshot.Spare {
+		o.failures[follower{raft.GroupID(q.Snapshot.Group), raft.NodeID(q.Snapshot.Nodes[0])}]++
+	}
+	return q.Snapshot.Spare
 }
 
 // View returns the view after the last round. ok is false if it lacks a shard, which has moved to another group.
@@ -187,11 +239,15 @@ func (o *Opening) mark(id raft.GroupID, g *group) *flotillav1.Snapshot {
 	return mark
 }
 
-// Peers returns the groups to which shards of the scope were handed off, and those of Options.Peers. The next opening
-// should include them, because the map may lag.
-func (o *Opening) Peers() []raft.GroupID {
-	peers, scope := slices.Clone(o.options.Peers), o.options.Scope
-	for _, g := range o.groups {
+// peers returns the groups that the next opening should include, because its map may lag: those to which shards of the scope
+// were handed off, and those of this opening that its own map did not ask for.
+func (o *Opening) peers(next *shardmap.Map) (peers []raft.GroupID) {
+	scope := o.options.Scope
+	owners := scope.Groups(o.options.Map)
+	for id, g := range o.groups {
+		if _, isOwner := owners[id]; !isOwner {
+			peers = append(peers, id)
+		}
 		for _, move := range g.shards.GetHandedOff() {
 			if _, isInScope := slices.BinarySearch(scope.Shards, move.Shard); isInScope || len(scope.Shards) == 0 {
 				peers = append(peers, raft.GroupID(move.Peer))
@@ -199,7 +255,7 @@ func (o *Opening) Peers() []raft.GroupID {
 		}
 	}
 	slices.Sort(peers)
-	return slices.Compact(peers)
+	return slices.DeleteFunc(slices.Compact(peers), func(id raft.GroupID) bool { _, isKnown := next.Group(id); return !isKnown })
 }
 
 // ToAllNodes returns a request with the step RENEW or RELEASE for each node of the view.

@@ -3,6 +3,7 @@ package snapshot
 import (
 	"slices"
 	"testing"
+	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -12,11 +13,16 @@ import (
 // twoShards has shard 0 in group 2, and shard 1 in group 3.
 var twoShards = &shardmap.Map{Shards: []shardmap.Assignment{{Group: 2}, {Group: 3}}}
 
-// answerAll runs an opening to its end.
+// answerAll runs an opening to its end, or until a request gets no response.
 func answerAll(o *Opening, answer func(*flotillav1.Snapshot) *flotillav1.Response) {
 	for requests := o.Next(); len(requests) > 0; requests = o.Next() {
 		for _, q := range requests {
-			o.Take(q, answer(q.Snapshot))
+			r := answer(q.Snapshot)
+			if r == nil {
+				o.Fail(q)
+				return
+			}
+			o.Take(q, r)
 		}
 	}
 }
@@ -65,6 +71,29 @@ func TestTheCutIsTheHighestMoment(t *testing.T) {
 		})
 		if !slices.Equal(cuts, []int64{20, 20, 20, 20}) {
 			t.Errorf("with node %d ahead, the cuts are %v, want 20 for each leader and spare", ahead, cuts)
+		}
+	}
+}
+
+func TestAnOpeningAsksEachFollowerTwice(t *testing.T) {
+	const leader = 1
+	for timeLeft, want := range map[time.Duration][]uint64{time.Minute: {2, 3, 2, 3}, time.Second: {2, 3}} {
+		options := Options{ID: 1, Map: twoShards, Scope: Scope{Shards: []uint32{0}}, TimeLeft: timeLeft}
+		options.Members = func(raft.GroupID) []raft.NodeID { return []raft.NodeID{2, 3, leader} }
+		var asked []uint64
+		for hasFailed := true; hasFailed && len(asked) <= len(want); {
+			o := Open(options)
+			options.Earlier, hasFailed = o, false
+			answerAll(o, func(s *flotillav1.Snapshot) *flotillav1.Response {
+				if s.Spare && s.Step == flotillav1.Snapshot_CUT {
+					asked, hasFailed = append(asked, s.Nodes[0]), true
+					return nil
+				}
+				return &flotillav1.Response{Node: append(s.Nodes, leader)[0]}
+			})
+		}
+		if !slices.Equal(asked, want) {
+			t.Errorf("with %v left, the followers %v were asked for a spare, want %v", timeLeft, asked, want)
 		}
 	}
 }
