@@ -73,26 +73,18 @@ func (s *scanMerger) narrow() {
 // readWave reads pages of at most pageSize keys from some shards, and adds their cursors to the heap. from is as in
 // scanSpec.request.
 func (s *scanMerger) readWave(ctx context.Context, shards []uint32, from []byte, pageSize int) error {
-	pages := s.readRuns(ctx, shardscan.Runs(s.shardMap, shards), func(run []uint32) firstPages {
+	pages := s.readRuns(shardscan.Runs(s.shardMap, shards), func(run []uint32) firstPages {
 		return s.readGroupShards(ctx, run, from, pageSize)
 	})
 	return s.addCursors(ctx, pages)
 }
 
 // readRuns calls the function read for all runs concurrently, and joins the results.
-func (s *scanMerger) readRuns(ctx context.Context, runs [][]uint32, read func(run []uint32) firstPages) (all firstPages) {
+func (s *scanMerger) readRuns(runs [][]uint32, read func(run []uint32) firstPages) (all firstPages) {
 	pendingReads := make([]chan firstPages, len(runs))
 	for i, run := range runs {
 		pendingReads[i] = make(chan firstPages, 1)
-		s.fetches.Go(func() {
-			select {
-			case s.slots <- struct{}{}:
-				defer func() { <-s.slots }()
-				pendingReads[i] <- read(run)
-			case <-ctx.Done():
-				pendingReads[i] <- firstPages{err: ctx.Err()}
-			}
-		})
+		s.window.start(func() { pendingReads[i] <- read(run) })
 	}
 	for _, result := range pendingReads {
 		pages := <-result
@@ -145,8 +137,8 @@ func (s *scanMerger) readGroupShards(ctx context.Context, groupShards []uint32, 
 
 // readRun sends a request for the given shards.
 func (s *scanMerger) readRun(ctx context.Context, q *flotillav1.Request, run []uint32) firstPages {
-	response, err := s.client.do(ctx, q)
-	pages, shardsDone, err := pagesOf(run, answer{response, err})
+	a := s.send(ctx, q)
+	pages, shardsDone, err := pagesOf(run, a)
 	if err != nil {
 		return firstPages{err: err}
 	}
@@ -160,7 +152,7 @@ func (s *scanMerger) readRun(ctx context.Context, q *flotillav1.Request, run []u
 			continue
 		}
 		cur := &cursor{shard: shardmap.ShardID(run[result.Index]), items: p.items, nextStart: p.nextStart}
-		if response.FurtherMerged {
+		if a.response.FurtherMerged {
 			cur.mergedShards = run[:shardsDone]
 			cur.pageSize = 2 * int(q.GetFurther().GetKeys())
 		} else {

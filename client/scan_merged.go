@@ -22,7 +22,7 @@ import (
 // begin reads the first pages of a scan.
 func (s *scanMerger) begin(ctx context.Context, shards []uint32) error {
 	mergedRuns, others := shardscan.SplitByGroup(s.shardMap, shards)
-	merged := s.readRuns(ctx, mergedRuns, func(run []uint32) firstPages { return s.readMerged(ctx, run, nil /* from */, 0 /* keysMin */) })
+	merged := s.readRuns(mergedRuns, func(run []uint32) firstPages { return s.readMerged(ctx, run, nil /* from */, 0 /* keysMin */) })
 	if merged.err != nil {
 		return merged.err
 	}

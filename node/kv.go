@@ -70,6 +70,7 @@ func (n *Node) kvOptions() shardkv.Options {
 		ShardArrived: func(shard shardmap.ShardID, owner shardmap.Assignment) { n.announcer.ShardArrived(shard, owner) },
 
 		Pacer:          n.pacer,
+		Machine:        n.pacer.Machine,
 		LacksDiskSpace: func() bool { return n.stores.diskSpace.LacksRoom(n.stores.states) },
 		ViewsLackDisk:  func() bool { return n.stores.diskSpace.PinsCrowdOutWrites(n.stores.states) },
 		OtherNodes:     n.view.OtherNodes,

@@ -98,6 +98,8 @@ type Options struct {
 	// Pacer holds the node's budget for background work. If it is nil, such work never pauses. A Manual server must have
 	// none.
 	Pacer *pace.Pacer
+	// Machine describes the processors. If it is nil, long scans do not yield to other requests.
+	Machine func() pace.Machine
 	// LacksDiskSpace reports whether the disk is nearly full, or the old files that snapshots and views keep take too much of
 	// it. Backups and scans of moving shards keep such files until they end, so they then no longer pause. It may be nil.
 	LacksDiskSpace func() bool

@@ -4,6 +4,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/flow/pace"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/names"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/reads"
@@ -29,6 +31,27 @@ type scanState struct {
 	merged, declined, shardsScanned atomic.Uint64
 	// periodBegunAt is when the current period of the cache began. Only dropIdleNames uses it.
 	periodBegunAt time.Time
+	// otherRequestAt is when the last request arrived that had nothing to do with a scan, in Unix milliseconds.
+	otherRequestAt atomic.Int64
+}
+
+// othersLinger is how long scans yield after another request. It is short, so that rare requests cost them little.
+const othersLinger = 100 * time.Millisecond
+
+func (s *scanState) noteRequest(now time.Time, q *flotillav1.Request) {
+	isOther := q.GetSnapshot() == nil && (len(q.GetOps()) != 1 || q.Ops[0].GetScan() == nil)
+	if ms := now.UnixMilli(); isOther && s.otherRequestAt.Load() != ms {
+		s.otherRequestAt.Store(ms)
+	}
+}
+
+// millicores returns flotillav1.Response.ScanMillicores: half of the node's processors. describe may be nil.
+func (s *scanState) millicores(now time.Time, describe func() pace.Machine) uint32 {
+	if describe == nil || now.Sub(time.UnixMilli(s.otherRequestAt.Load())).Abs() > othersLinger {
+		return 0
+	}
+	m := describe()
+	return uint32(max(1000*m.Cores/float64(max(m.Nodes, 1))/2, 1))
 }
 
 func (s *scanState) stats() ScanStats {
