@@ -10,7 +10,7 @@
 //	make sim ONLY=transactions        small clusters that run mostly transactions
 //	make sim ONLY=races               small clusters in which programs and plain writes use the same keys
 //	make sim ONLY=reads               small clusters in which read-only programs meet locks
-//	make sim ONLY=views               small clusters in which nodes open views beside transactions
+//	make sim ONLY=views               small clusters in which nodes use views, checked reads and ranges
 //	make sim ONLY=scans               replicas serve merged pages from tiny caches of names
 //	make sim ONLY=unreadable          parts of the states become unreadable or wrong, and must be repaired
 //	make soak DURATION=1h             new seeds until the time is over
@@ -178,6 +178,8 @@
 //	                       transactions that respects each client's own order (backup.go, txn_check.go)
 //	Views                  are equal at leader and spare, have all acknowledged writes, and are checked like backups
 //	                       (views.go)
+//	Ranges                 of two transactions that each need a range to be empty and write into it, one fails
+//	                       (ranges.go)
 //	Held Clock             no replica of a standby lacks a key that expires after its held clock (standby.go)
 //	Acknowledged Writes    are still there at the end (history_check.go)
 //	Lost Updates           a program overwrites no write that came after its read (races.go)

@@ -68,11 +68,12 @@ func TestMergedPages(t *testing.T) {
 }
 
 func TestViews(t *testing.T) {
-	if total := runSeeds(t, Options{Views: true}, "make sim ONLY=views"); total.Views < 20 || total.Moved == 0 || total.Crashes == 0 {
-		t.Errorf("want many views, and some moves and crashes: %+v", total)
+	total := runSeeds(t, Options{Views: true}, "make sim ONLY=views")
+	if total.Views < 20 || slices.Contains([]int{total.CheckedReads, total.Seats, total.Moved, total.Crashes}, 0) {
+		t.Errorf("want many views, and some checked reads, seats, moves and crashes: %+v", total)
 	}
 	// In these runs, a spare applies entries from both sides of a cut at once.
-	for _, seed := range []uint64{328, 402, 462} {
+	for _, seed := range []uint64{40, 82, 84} {
 		if r := Run(Options{Seed: seed, Views: true}); r.Violation != nil {
 			t.Errorf("seed %d: violation: %v\nreplay: make sim ONLY=views SEED=%d", seed, r.Violation, seed)
 		}

@@ -12,12 +12,15 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/assert"
 	"github.com/flotilla-kv/flotilla/internal/keys/snapshot"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/routing"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // With Options.Views, nodes open views of all shards or of some, and read each key at the leader and at the spare. A view
-// promises what a backup does, so it enters the history as one, and all checks of transactions apply.
+// promises what a backup does, so it enters the history as one, and all checks of transactions apply. Nodes also try
+// checked reads of the same keys, which enter it as ordinary transactions.
 
 // viewEvery is the longest interval between two openings.
 const viewEvery = 150 * time.Millisecond
@@ -26,6 +29,10 @@ const viewEvery = 150 * time.Millisecond
 func onlyViews(w *world) {
 	w.onlyTransactions()
 	w.rollout = rollout{release: newRelease, level: newRelease}
+	if w.chance(30) {
+		w.rollout = rollout{release: oldRelease, level: oldRelease, installEvery: 50 * time.Millisecond, finishEvery: 100 * time.Millisecond}
+		w.profile.duration += time.Second
+	}
 	w.profile.makeRoomForBatches()
 	w.txns.decisionDelayMax = 50 * time.Millisecond
 }
@@ -41,11 +48,20 @@ type viewer struct {
 }
 
 func beginViews(w *world) {
-	w.every(func() time.Duration { return w.upTo(viewEvery) }, func() {
-		if n := w.anyUp(); w.phase == phaseFaulty && (scanner{w}).canAsk(n) {
-			newViewer(n).open()
-		}
-	})
+	every := func(interval time.Duration, turn func(*node)) {
+		w.every(func() time.Duration { return w.upTo(interval) }, func() {
+			if n := w.anyUp(); w.phase == phaseFaulty && n != nil && hasViews(n) {
+				turn(n)
+			}
+		})
+	}
+	every(viewEvery, func(n *node) { newViewer(n).open() })
+	every(viewEvery, func(n *node) { newViewer(n).askPositions() })
+	every(seatEvery, (&seat{w: w}).turn)
+}
+
+func hasViews(n *node) bool {
+	return scanner{n.w}.canAsk(n) && n.control.shardMap.Level >= protocol.Level9
 }
 
 func newViewer(n *node) *viewer {
@@ -114,13 +130,53 @@ func (v *viewer) open() {
 	})
 }
 
+// askPositions begins a checked read.
+func (v *viewer) askPositions() {
+	m := v.options.Map
+	shardOf := v.options.Scope.Groups(m)
+	var requests []*flotillav1.Request
+	for _, shard := range slices.Sorted(maps.Values(shardOf)) {
+		requests = append(requests, &flotillav1.Request{Shard: uint64(shard), Snapshot: &flotillav1.Snapshot{Step: flotillav1.Snapshot_POSITION}})
+	}
+	v.sendAll(requests, func([]*flotillav1.Response) {
+		positions := make(map[raft.GroupID]uint64)
+		for group := range shardOf {
+			if positions[group] = routing.SnapshotsOf(v.node.internalClient.router).Position(group).Index; positions[group] == 0 {
+				return
+			}
+		}
+		v.readChecked(snapshot.Checked(m, positions))
+	})
+}
+
+func (v *viewer) readChecked(checked *snapshot.Snapshot) {
+	v.beganAt = v.node.w.now
+	v.sendAll(v.gets(checked), func(responses []*flotillav1.Response) {
+		var results []*flotillav1.Result
+		for _, r := range responses {
+			if len(r.GetResults()) == 0 {
+				return
+			}
+			results = append(results, r.Results[0])
+		}
+		v.record(results, &v.node.w.counts.CheckedReads)
+	})
+}
+
+func (v *viewer) gets(s *snapshot.Snapshot) (requests []*flotillav1.Request) {
+	for _, get := range v.read.then {
+		q := &flotillav1.Request{Ops: []*flotillav1.Op{get.toProto()}}
+		err := s.Mark(q)
+		assert.That(err == nil, "a snapshot lacks key %s of its scope: %v", get.key, err)
+		requests = append(requests, q)
+	}
+	return requests
+}
+
 // readKeys sends each get to the first node of its group, and then to the last.
 func (v *viewer) readKeys(view *snapshot.Snapshot) {
 	var requests []*flotillav1.Request
-	for _, get := range v.read.then {
-		q := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte(get.key)}}}}}
-		err := view.Mark(q)
-		assert.That(err == nil, "a view lacks key %s of its scope: %v", get.key, err)
+	for _, q := range v.gets(view) {
 		for _, node := range []uint64{q.Snapshot.Nodes[0], q.Snapshot.Nodes[len(q.Snapshot.Nodes)-1]} {
 			atNode := proto.CloneOf(q)
 			atNode.Snapshot.Nodes = []uint64{node}
@@ -147,17 +203,24 @@ func (v *viewer) finish(responses []*flotillav1.Response) {
 		}
 		results = append(results, a)
 	}
-	if w.history.finalReads > 0 {
+	o.backup = true
+	v.record(results, &w.counts.Views)
+}
+
+// record adds the read to the history, and counts it.
+func (v *viewer) record(results []*flotillav1.Result, count *int) {
+	w, o := v.node.w, v.read
+	if w.history.finalReads > 0 || w.done {
 		return
 	}
-	o.conditionsHeld, o.backup = true, true
+	o.conditionsHeld = true
 	w.history.began(0 /* client */, v.beganAt, o)
 	o.finish(w.now, outcomeOK)
 	for i, get := range o.then {
 		get.record(results[i])
 		v.checkAcknowledged(get)
 	}
-	w.counts.Views++
+	*count++
 	w.note("view", v.node.num, uint64(o.id), 0, o.String)
 }
 

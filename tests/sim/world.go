@@ -105,6 +105,8 @@ type Counts struct {
 	DeposedScans int
 	// Backups counts completed backups, and Views the views that were read.
 	Backups, Views int
+	// CheckedReads counts those that have passed their check, and Seats the transactions whose ranges were empty.
+	CheckedReads, Seats int
 	// Thaws counts the requests to thaw a frozen group.
 	Thaws int
 	// Held counts the checks of keys that would have expired without a held
@@ -176,6 +178,8 @@ func (c *Counts) Add(o Counts) {
 	c.Mismatches += o.Mismatches
 	c.Backups += o.Backups
 	c.Views += o.Views
+	c.CheckedReads += o.CheckedReads
+	c.Seats += o.Seats
 	c.Thaws += o.Thaws
 	c.Held += o.Held
 	c.Spread += o.Spread
