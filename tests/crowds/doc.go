@@ -7,6 +7,7 @@
 //
 //	make run NAME=crowds
 //	make run NAME=crowds/mirrors
+//	make run NAME=crowds/views
 //	make run NAME=crowds/limits
 //	make run NAME=crowds/ports ARGS='-run TestCrowds/redis/slow -mib 2048 -times 10 -nodes 1'
 package crowds

@@ -37,6 +37,10 @@ type scanRow struct {
 	call func(*scanSide, context.Context) error
 	// calls is the number of calls. If it is 0, they are repeated for the duration.
 	calls int
+	// prepare runs before the row, once for each call. It may be nil.
+	prepare func(*scanSide) error
+	// hasViews is true if another client opens views meanwhile, on the new side.
+	hasViews bool
 	// hasNeighbours is true if another client reads single keys meanwhile.
 	hasNeighbours bool
 	// writes is true if the calls only write.
@@ -59,8 +63,10 @@ var scanRows = []scanRow{
 	{name: "long", title: "a range of 2,000 keys", state: warm, call: (*scanSide).listLongRange},
 	{name: "all", title: "all keys", state: warm, call: (*scanSide).listAll},
 	{name: "set-unscanned", title: "50 SETs into a range that nobody scans", state: warm, call: (*scanSide).overwriteUnscanned, writes: true},
+	{name: "set-views", title: "the same beside 20 views a second", state: warm, call: (*scanSide).overwriteUnscanned, writes: true, hasViews: true},
 	{name: "set-overwrite", title: "50 SETs into cached ranges: overwrites", state: warm, call: (*scanSide).overwriteOrders, writes: true},
 	{name: "set-insert", title: "50 SETs into cached ranges: inserts", state: warm, call: (*scanSide).insertOrders, writes: true},
+	{name: "first", title: "a client's first prefix", state: warm, call: (*scanSide).listFirstPrefix, calls: 200, prepare: (*scanSide).addClient},
 	{name: "tight-prefix", title: "the names do not fit: a prefix", state: tight, call: (*scanSide).listPrefix, hasNeighbours: true},
 	{name: "tight-limit", title: "the names do not fit: the limit 50", state: tight, call: (*scanSide).listShortRange, hasNeighbours: true},
 	{name: "cold-e", title: "YCSB E after a restart: the first 100 calls", state: cold, call: (*scanSide).workloadE, calls: 100, isYCSB: true},
@@ -86,6 +92,12 @@ func (s *scanSide) getOrder(context.Context) error {
 
 func (s *scanSide) listPrefix(context.Context) error {
 	return s.scanners.expect(keysOfPrefix, "prefix", s.randomPrefix())
+}
+
+func (s *scanSide) addClient() error { return s.scanners.expect(0, "connect", "-") }
+
+func (s *scanSide) listFirstPrefix(context.Context) error {
+	return s.scanners.expect(keysOfPrefix, "first", s.randomPrefix())
 }
 
 func (s *scanSide) listShortRange(context.Context) error {

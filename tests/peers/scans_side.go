@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 )
 
@@ -141,6 +142,11 @@ func (s *scanSide) measure(ctx context.Context, r scanRow) (cost scanCost, err e
 	case r.isYCSB:
 		callers, duration = scanCallers, 3*duration
 	}
+	for i := 0; i < r.calls && r.prepare != nil; i++ {
+		if err := r.prepare(s); err != nil {
+			return cost, err
+		}
+	}
 	if s.options.profileDir != "" && s.name == sideNew {
 		stopProfiles := startProfiles(ctx, s.nodes, s.options.profileDir, s.setup.name+"-"+r.name)
 		defer func() { err = errors.Join(err, stopProfiles()) }()
@@ -154,6 +160,10 @@ func (s *scanSide) measure(ctx context.Context, r scanRow) (cost scanCost, err e
 			cost.neighbourP99ms = p99.Seconds() * 1000
 			endCalls(err)
 		})
+	}
+	if r.hasViews && s.name == sideNew {
+		kv := s.nodes.Client()
+		neighbours.Go(func() { endCalls(openViews(callsCtx, kv)) })
 	}
 	if r.calls > 0 {
 		duration = time.Hour
@@ -189,6 +199,16 @@ func (s *scanSide) measure(ctx context.Context, r scanRow) (cost scanCost, err e
 		cost.cachedNamesMB += bytes / 1e6
 	}
 	return cost, nil
+}
+
+// openViews opens 20 views a second until ctx ends.
+func openViews(ctx context.Context, kv *client.Client) error {
+	for ticks := time.Tick(50 * time.Millisecond); ctx.Err() == nil; <-ticks {
+		if err := kv.View(ctx, func(*client.View) error { return nil }); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // readBeside reads 100 keys a second until ctx ends, and returns their p99.

@@ -8,6 +8,7 @@ package main
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"os"
@@ -22,7 +23,7 @@ func main() {
 	if len(os.Args) != 2 {
 		log.Fatal("want the addresses of the nodes, separated by commas")
 	}
-	c, err := client.New(client.Options{Servers: strings.Split(os.Args[1], ","), Timeout: time.Minute})
+	c, err := connect()
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -36,6 +37,28 @@ func main() {
 	}
 }
 
+func connect() (*client.Client, error) {
+	return client.New(client.Options{Servers: strings.Split(os.Args[1], ","), Timeout: time.Minute})
+}
+
+// unused has clients that are connected, and have not scanned yet.
+var unused []*client.Client
+
+// addUnused connects a client to all leaders.
+func addUnused(ctx context.Context) error {
+	c, err := connect()
+	if err != nil {
+		return err
+	}
+	unused = append(unused, c)
+	for i := range 32 {
+		if _, err := c.Get(ctx, fmt.Sprint("absent/", i)); !errors.Is(err, client.ErrNotFound) {
+			return err
+		}
+	}
+	return nil
+}
+
 func call(ctx context.Context, c *client.Client, words []string) (keys int, _ error) {
 	if len(words) < 2 {
 		return 0, fmt.Errorf("want a call and a key, not %q", words)
@@ -46,6 +69,11 @@ func call(ctx context.Context, c *client.Client, words []string) (keys int, _ er
 		_, err := c.Get(ctx, key)
 		return 1, err
 	case "prefix":
+		return scan(ctx, c, client.Prefix(key))
+	case "connect":
+		return 0, addUnused(ctx)
+	case "first":
+		c, unused = unused[0], unused[1:]
 		return scan(ctx, c, client.Prefix(key))
 	case "range":
 		limit, err := strconv.Atoi(words[len(words)-1])
