@@ -213,16 +213,17 @@ func (c *call) cut(q *flotillav1.Request) {
 	}
 	r := &read{call: c, group: g, form: reads.CutShards{}, part: part}
 	r.attempt.NeedsGoroutine = true
-	if r.queueWhenReady() && q.Snapshot.Spare {
-		// A follower may learn of a commit late, and applies it late, unless a read waits.
-		g.host().ReadIndex(g.id, multiraft.ReadOptions{Follower: true}, func(raft.Index, error) {})
+	if !q.Snapshot.Spare {
+		r.queueWhenReady()
+		return
 	}
+	// A follower may learn of a commit late, and applies it late, unless a read waits.
+	g.host().ReadIndex(g.id, multiraft.ReadOptions{Follower: true}, func(raft.Index, error) { r.queueWhenReady() })
 }
 
-// queueWhenReady is begin for a read of a view, which needs neither a read index nor the group's leader.Group. It returns
-// true if the read has to wait.
-func (r *read) queueWhenReady() (waits bool) {
-	return r.part.AwaitReady(func(err error) {
+// queueWhenReady is begin for a read of a view, which needs neither a read index nor the group's leader.Group.
+func (r *read) queueWhenReady() {
+	r.part.AwaitReady(func(err error) {
 		if err != nil {
 			r.call.answer(viewLost(r.group.server, err))
 			return

@@ -22,7 +22,7 @@ var scanTrips = []tripRow{
 	{"Client.Scan, 20 of 1,000 keys", 1, 2, withKeys(1000, secondTime(scans(20, client.Limit(20))))},
 	{"Client.Scan, 20 of 1,000 keys, after writes", 2, 4, withKeys(1000, scans(20, client.Limit(20)))},
 	{"Client.Count, 1,000 keys", 1, 2, withKeys(1000, secondTime(func(l *tripLab) { l.ok(l.kv.Count(l.ctx, client.Prefix(l.prefix))) }))},
-	{"Client.View", 2, 4, secondTime(func(l *tripLab) { l.ok(l.kv.View(l.ctx, func(*client.View) error { return nil })) })},
+	{"Client.View", 4, 5, secondTime(func(l *tripLab) { l.ok(l.zoned.View(l.ctx, func(*client.View) error { return nil })) })},
 	{"View.Get", 0, 1, inView(func(l *tripLab, v *client.View) { l.ok(v.Get(l.ctx, l.numberedKey(0))) })},
 	{"View.MultiGet", 0, 1, inView(func(l *tripLab, v *client.View) { l.ok(v.MultiGet(l.ctx, []string{l.a, l.b})) })},
 	{"View.Count", 0, 1, inView(func(l *tripLab, v *client.View) { l.ok(v.Count(l.ctx, client.Prefix(l.prefix))) })},

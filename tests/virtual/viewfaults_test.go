@@ -194,7 +194,7 @@ func TestAViewOpensIfNoFollowerCanBeReached(t *testing.T) {
 	withOneGroup(t, func(t *testing.T, c *nodetest.Cluster, kv *client.Client, leader int) {
 		c.Net.Cut(benchIP, c.Nodes[(leader+1)%3].Host)
 		c.Net.Cut(benchIP, c.Nodes[(leader+2)%3].Host)
-		for _, timeout := range []time.Duration{time.Minute, 6 * time.Second, 1500 * time.Millisecond} {
+		for _, timeout := range []time.Duration{time.Minute, 4200 * time.Millisecond, 1500 * time.Millisecond} {
 			ctx, cancel := context.WithTimeout(t.Context(), timeout)
 			mustSucceed(t, kv.View(ctx, func(v *client.View) error { return errorOnly(v.Get(ctx, "key")) }))
 			cancel()

@@ -15,6 +15,8 @@ const (
 	// one that has failed before. If all followers have failed twice, the view has no spare of their group.
 	firstSpareTimeout  = 500 * time.Millisecond
 	secondSpareTimeout = 2 * time.Second
+	// secondTryTimeMin leaves time for an opening without a spare.
+	secondTryTimeMin = secondSpareTimeout + time.Second
 )
 
 // Options describe a view.
@@ -89,16 +91,20 @@ func Open(options Options) *Opening {
 	return o
 }
 
+// failuresMax returns the number of failures after which a follower gets its last try.
+func (o *Opening) failuresMax() int {
+	if o.options.TimeLeft < secondTryTimeMin {
+		return 0
+	}
+	return 1
+}
+
 func (o *Opening) candidates(id raft.GroupID) []raft.NodeID {
 	if o.options.Members == nil {
 		return nil
 	}
-	failuresMax := 1
-	if o.options.TimeLeft < 2*secondSpareTimeout {
-		failuresMax = 0
-	}
 	failures := func(node raft.NodeID) int { return o.failures[follower{id, node}] }
-	nodes := slices.DeleteFunc(o.options.Members(id), func(node raft.NodeID) bool { return failures(node) > failuresMax })
+	nodes := slices.DeleteFunc(o.options.Members(id), func(node raft.NodeID) bool { return failures(node) > o.failuresMax() })
 	slices.SortStableFunc(nodes, func(a, b raft.NodeID) int { return failures(a) - failures(b) })
 	return nodes
 }
@@ -163,10 +169,12 @@ func toNode(q *flotillav1.Request, node raft.NodeID) *flotillav1.Request {
 }
 
 func (o *Opening) asSpare(q *flotillav1.Request, node raft.NodeID) *flotillav1.Request {
-	timeout := firstSpareTimeout
-	if o.failures[follower{raft.GroupID(q.Snapshot.Group), node}] > 0 {
+	timeout, failures := firstSpareTimeout, o.failures[follower{raft.GroupID(q.Snapshot.Group), node}]
+	if failures > 0 {
 		timeout = secondSpareTimeout
 	}
+	// Otherwise the router gives up as soon as the node seems silent, which a new connection to another zone may.
+	q.Snapshot.Patient = failures == o.failuresMax()
 	q.Snapshot.Spare, q.TimeoutMs = true, uint32(timeout.Milliseconds())
 	return toNode(q, node)
 }

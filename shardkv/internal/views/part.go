@@ -122,16 +122,14 @@ func (p *Part) Cut(moment int64) (needsEntry bool) {
 	return needsEntry
 }
 
-// AwaitReady calls done once the part can be read, or is lost. It returns true if it has to wait.
-func (p *Part) AwaitReady(done func(error)) (waits bool) {
+// AwaitReady calls done once the part can be read, or is lost.
+func (p *Part) AwaitReady(done func(error)) {
 	p.holder.update(func() {
 		if p.phase < cut {
 			p.lose(errNotCut)
 		}
 		p.addWaiter(&p.onReady, done)
-		waits = p.phase < ready
 	})
-	return waits
 }
 
 func (p *Part) addWaiter(waiters *[]func(error), done func(error)) {

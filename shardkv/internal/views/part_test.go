@@ -79,7 +79,8 @@ func (r *replica) hold(scope Scope) *Part {
 
 // outcome returns the value of a ready part, the reason of a lost one, or "waits".
 func (r *replica) outcome(p *Part) string {
-	if p.AwaitReady(func(error) {}) {
+	isDone := false
+	if p.AwaitReady(func(error) { isDone = true }); !isDone {
 		return "waits"
 	}
 	view, _, err := p.Open()
