@@ -16,8 +16,8 @@ import (
 const namedEtcdsMax = 5
 
 // etcdsPausePerShard spaces out the searches of a group that has no virtual etcds, because a search makes a seek in each
-// shard. It exceeds sizeInterval only for groups with more than a thousand shards.
-const etcdsPausePerShard = 4 * time.Millisecond
+// shard. One search for each sizeInterval would take 1 % of a small node under load.
+const etcdsPausePerShard = 40 * time.Millisecond
 
 // measureEtcds adds the virtual etcds that are nearly full to g.size, which measureSize must have set. It reads only the
 // local replica, and only if that has changed. So it wakes no idle group.
