@@ -13,6 +13,10 @@ const (
 	scanRequestsMax = 64
 	// pageCost is about the processor time of a page. A page that takes longer waits for the network or a disk.
 	pageCost = time.Millisecond
+	// If slowPagesMax pages in a row take slowFactor times as long as the fastest, they come from another node or from the disk.
+	// A smaller change must not count, because a wider window makes pages slower too.
+	slowPagesMax = 8
+	slowFactor   = 16
 )
 
 // scanWindow runs the requests of a scan in order, and limits how many are in flight. With all that it allows, a long scan
@@ -28,17 +32,28 @@ type scanWindow struct {
 	mu      sync.Mutex // mu guards the fields below.
 	queue   []func()
 	running int
-	// narrowed is the size of the window, or 0 if that is scanRequestsMax.
+	// narrowed is the size of the window, or 0 before the first call of observe.
 	narrowed int
 	groups   map[raft.GroupID]groupPace
 }
 
 // groupPace is what the responses of one group have shown.
 type groupPace struct {
-	// fastest is the time of its quickest page.
-	fastest time.Duration
+	// fastest is the time of its quickest page. slowPages counts the much slower ones at the end.
+	fastest   time.Duration
+	slowPages int
 	// millicores is the last flotillav1.Response.ScanMillicores.
 	millicores uint32
+}
+
+func (g groupPace) after(took time.Duration, millicores uint32) groupPace {
+	switch isSlow := took > slowFactor*g.fastest; {
+	case g.fastest == 0, isSlow && g.slowPages+1 == slowPagesMax:
+		return groupPace{fastest: took, millicores: millicores}
+	case isSlow:
+		return groupPace{fastest: g.fastest, slowPages: g.slowPages + 1, millicores: millicores}
+	}
+	return groupPace{fastest: min(took, g.fastest), millicores: millicores}
 }
 
 // start calls request on another goroutine, once the window has room.
@@ -88,12 +103,10 @@ func (w *scanWindow) next() func() {
 func (w *scanWindow) observe(group raft.GroupID, took time.Duration, millicores uint32) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if g, ok := w.groups[group]; ok {
-		took = min(took, g.fastest)
-	} else if w.groups == nil {
+	if w.groups == nil {
 		w.groups = make(map[raft.GroupID]groupPace)
 	}
-	w.groups[group] = groupPace{fastest: took, millicores: millicores}
+	w.groups[group] = w.groups[group].after(took, millicores)
 
 	roundTrip, fewest := pageCost, uint32(math.MaxUint32)
 	for _, g := range w.groups {
