@@ -286,7 +286,7 @@ func (s snapshotRead) openingOptions(ctx context.Context, m *shardmap.Map, earli
 	o.Members = func(group raft.GroupID) []raft.NodeID {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		return routing.SnapshotsOf(c.router).Spares(group)
+		return routing.SnapshotsOf(c.router).Spares(c.options.Clock(), group)
 	}
 	o.PrefersSpare = func(leader, spare raft.NodeID) bool {
 		c.mu.Lock()
@@ -301,13 +301,19 @@ func runOpening(ctx context.Context, c *Client, opening *snapshot.Opening) (*sna
 	var leaderErr, spareErr error
 	for requests := opening.Next(); len(requests) > 0; requests = opening.Next() {
 		for i, a := range withStoredNames(c).doAllIn(ctx, nil, requests) {
-			switch {
-			case a.err == nil:
-				opening.Take(requests[i], a.response)
-			case opening.Fail(requests[i]):
-				spareErr = fmt.Errorf("%w: %w", errNoSpare, a.err)
-			default:
+			q := requests[i]
+			if a.err == nil {
+				opening.Take(q, a.response)
+				continue
+			}
+			switch opening.Fail(q) {
+			case snapshot.Fatal:
 				leaderErr = cmp.Or(leaderErr, a.err)
+			case snapshot.NeedsAnotherSpare:
+				spareErr = fmt.Errorf("%w: %w", errNoSpare, a.err)
+				c.mu.Lock()
+				routing.SnapshotsOf(c.router).SpareFailed(c.options.Clock(), raft.GroupID(q.Snapshot.Group), raft.NodeID(q.Snapshot.Nodes[0]))
+				c.mu.Unlock()
 			}
 		}
 		if err := cmp.Or(leaderErr, spareErr); err != nil {

@@ -20,9 +20,10 @@ var errNoViews = fmt.Errorf("%w: the cluster needs feature level %d: upgrade all
 //   - if it has a write, also everything that the writing Client had written or read before.
 //
 // f may run for hours, but nodes keep old data for it meanwhile. Two nodes of each group have the view, so it survives
-// elections, moves and the loss of any one node. If both lose it, reads fail with [ErrViewLost].
+// elections, moves and the loss of any one node. If both lose it, reads fail with [ErrViewLost]. If no follower of a group
+// can take the view within five seconds, or half of the context's time, only the leader has it.
 //
-// The context is only for opening the view, which needs all groups. A single [Client.Scan], [Client.Count] or
+// The context is only for opening the view, which needs a majority of each group. A single [Client.Scan], [Client.Count] or
 // [Client.MultiGet] reads one moment by itself.
 func (c *Client) View(ctx context.Context, f func(v *View) error) error {
 	if f == nil {

@@ -62,10 +62,11 @@ type groupRoute struct {
 	questionIndex int
 	questionAt    time.Time
 	// answeredAt is when a leader last responded.
-	answeredAt time.Time
-	position   Position
-	local      localReads
-	batchers   [frame.KindCount]batcher
+	answeredAt  time.Time
+	position    Position
+	failedSpare failedSpare
+	local       localReads
+	batchers    [frame.KindCount]batcher
 }
 
 // update takes a new map. It returns false and does nothing if the map is not newer, or

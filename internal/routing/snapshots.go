@@ -47,8 +47,23 @@ func (s Snapshots) learnPosition(c *Call, p *flotillav1.Response) {
 	}
 }
 
+// failedSpare is a follower that could not keep a view. It may lag, so the next views try the others first.
+type failedSpare struct {
+	node raft.NodeID
+	at   time.Time
+}
+
+const failedSpareMemory = 30 * time.Second
+
+// SpareFailed records a failedSpare.
+func (s Snapshots) SpareFailed(now time.Time, id raft.GroupID, node raft.NodeID) {
+	if g := s.router.routes.group(id); g != nil {
+		g.failedSpare = failedSpare{node, now}
+	}
+}
+
 // Spares returns the members of a group that seem to work, the nearest first, and its leader last.
-func (s Snapshots) Spares(id raft.GroupID) (nodes []raft.NodeID) {
+func (s Snapshots) Spares(now time.Time, id raft.GroupID) (nodes []raft.NodeID) {
 	r := s.router
 	g := r.routes.group(id)
 	if g == nil {
@@ -61,7 +76,7 @@ func (s Snapshots) Spares(id raft.GroupID) (nodes []raft.NodeID) {
 		switch {
 		case node == cmp.Or(g.leader, g.members[0]).Node:
 			return 4
-		case s.hasFailed(r.routes.node(node, "")):
+		case s.hasFailed(r.routes.node(node, "")), node == g.failedSpare.node && now.Sub(g.failedSpare.at) < failedSpareMemory:
 			return 3
 		}
 		return s.Distance(node)

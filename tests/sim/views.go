@@ -66,7 +66,7 @@ func hasViews(n *node) bool {
 
 func newViewer(n *node) *viewer {
 	w, m := n.w, n.control.shardMap
-	o := snapshot.Options{ID: w.rng.Uint64() | 1, Map: m, PrefersSpare: func(_, _ raft.NodeID) bool { return false }}
+	o := snapshot.Options{ID: w.rng.Uint64() | 1, Map: m, TimeLeft: time.Minute, PrefersSpare: func(_, _ raft.NodeID) bool { return false }}
 	o.Members = func(id raft.GroupID) (nodes []raft.NodeID) {
 		g, _ := m.Group(id)
 		for _, i := range w.rng.Perm(len(g.Members)) {
@@ -116,7 +116,7 @@ func (v *viewer) open() {
 		for i, r := range responses {
 			if r != nil {
 				v.opening.Take(requests[i], r)
-			} else if !v.opening.Fail(requests[i]) {
+			} else if v.opening.Fail(requests[i]) == snapshot.Fatal {
 				v.release()
 				return
 			}

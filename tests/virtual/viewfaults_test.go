@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -190,16 +191,42 @@ func TestAViewFindsASpare(t *testing.T) {
 	}
 }
 
-func TestAViewOpensIfNoFollowerCanBeReached(t *testing.T) {
-	withOneGroup(t, func(t *testing.T, c *nodetest.Cluster, kv *client.Client, leader int) {
-		c.Net.Cut(benchIP, c.Nodes[(leader+1)%3].Host)
-		c.Net.Cut(benchIP, c.Nodes[(leader+2)%3].Host)
-		for _, timeout := range []time.Duration{time.Minute, 4200 * time.Millisecond, 1500 * time.Millisecond} {
-			ctx, cancel := context.WithTimeout(t.Context(), timeout)
-			mustSucceed(t, kv.View(ctx, func(v *client.View) error { return errorOnly(v.Get(ctx, "key")) }))
-			cancel()
+func TestAViewAvoidsAFollowerThatLags(t *testing.T) {
+	for distance := range 2 {
+		t.Run(fmt.Sprint(distance), func(t *testing.T) {
+			withOneGroup(t, func(t *testing.T, c *nodetest.Cluster, kv *client.Client, leader int) {
+				c.Net.Cut(c.Nodes[leader].Host, c.Nodes[(leader+1+distance)%3].Host)
+				mustSucceed(t, openViewWithin(t, kv, 400*time.Millisecond))
+				began := time.Now()
+				if mustSucceed(t, openViewWithin(t, kv, time.Minute)); time.Since(began) > 100*time.Millisecond {
+					t.Errorf("the second view took %v", time.Since(began))
+				}
+			})
+		})
+	}
+}
+
+func TestAViewOpensIfNoFollowerTakesIt(t *testing.T) {
+	withOneGroup(t, func(t *testing.T, c *nodetest.Cluster, _ *client.Client, _ int) {
+		kv := clientAt(t, c, "10.2.0.9", client.Options{}, onRequest(func(q *flotillav1.Request) {
+			if q.GetSnapshot().GetSpare() {
+				q.Snapshot.Cut = math.MaxInt64 // The follower answers BUSY.
+			}
+		}))
+		for _, timeout := range []time.Duration{time.Hour, 4 * time.Second, 400 * time.Millisecond} {
+			began := time.Now()
+			mustSucceed(t, openViewWithin(t, kv, timeout))
+			if took, want := time.Since(began), min(timeout/2, 5*time.Second); took < want/2 || took > 2*want {
+				t.Errorf("with a timeout of %v, the view took %v, want about %v", timeout, took, want)
+			}
 		}
 	})
+}
+
+func openViewWithin(t *testing.T, kv *client.Client, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
+	defer cancel()
+	return kv.View(ctx, func(v *client.View) error { return errorOnly(v.Get(t.Context(), "key")) })
 }
 
 // withOneGroup starts three nodes with one key.

@@ -12,11 +12,11 @@ import (
 
 const (
 	// An opening waits only briefly for a follower, because another one can take its place. It waits longer if it has to ask
-	// one that has failed before. If all followers have failed twice, the view has no spare of their group.
+	// one that has failed before. No follower is asked a third time.
 	firstSpareTimeout  = 500 * time.Millisecond
 	secondSpareTimeout = 2 * time.Second
-	// secondTryTimeMin leaves time for an opening without a spare.
-	secondTryTimeMin = secondSpareTimeout + time.Second
+	// After sparesPatience, or half of its time, a read does without the spares that fail.
+	sparesPatience = 5 * time.Second
 )
 
 // Options describe a view.
@@ -27,7 +27,7 @@ type Options struct {
 	Scope Scope
 	// Earlier is the previous opening of the same read, which has failed. It may be nil.
 	Earlier *Opening
-	// TimeLeft is how long the caller can still wait. If that is short, no follower is asked twice.
+	// TimeLeft is how long the caller can still wait.
 	TimeLeft time.Duration
 	// Members returns the nodes of a group that may keep a spare of the view, the best first. If it is nil, the view has no
 	// spares, and is lost as soon as one of its nodes cannot be reached.
@@ -37,7 +37,7 @@ type Options struct {
 }
 
 // Opening opens a view. The caller sends the requests of Next, passes their responses to Take, and repeats that until Next
-// returns none. If a request fails, the caller passes it to Fail, and needs a new opening.
+// returns none. If a request fails, the caller passes it to Fail.
 type Opening struct {
 	options Options
 	groups  map[raft.GroupID]*group
@@ -48,6 +48,8 @@ type Opening struct {
 	nodes map[raft.NodeID]raft.GroupID
 	// failures counts how often each follower has failed, also in earlier openings.
 	failures map[follower]int
+	// timeReserve is the Options.TimeLeft below which the view may lack spares.
+	timeReserve time.Duration
 }
 
 // stage says which requests an opening has sent last.
@@ -78,10 +80,11 @@ type group struct {
 func Open(options Options) *Opening {
 	o := &Opening{
 		groups: make(map[raft.GroupID]*group), nodes: make(map[raft.NodeID]raft.GroupID), failures: make(map[follower]int),
+		timeReserve: options.TimeLeft - min(options.TimeLeft/2, sparesPatience),
 	}
 	ids := sortedGroups(options.Scope.Groups(options.Map))
 	if earlier := options.Earlier; earlier != nil {
-		ids, o.failures = append(ids, earlier.peers(options.Map)...), earlier.failures
+		ids, o.failures, o.timeReserve = append(ids, earlier.peers(options.Map)...), earlier.failures, earlier.timeReserve
 	}
 	options.Earlier = nil // A chain of openings would grow with each retry.
 	o.options = options
@@ -91,20 +94,12 @@ func Open(options Options) *Opening {
 	return o
 }
 
-// failuresMax returns the number of failures after which a follower gets its last try.
-func (o *Opening) failuresMax() int {
-	if o.options.TimeLeft < secondTryTimeMin {
-		return 0
-	}
-	return 1
-}
-
 func (o *Opening) candidates(id raft.GroupID) []raft.NodeID {
 	if o.options.Members == nil {
 		return nil
 	}
 	failures := func(node raft.NodeID) int { return o.failures[follower{id, node}] }
-	nodes := slices.DeleteFunc(o.options.Members(id), func(node raft.NodeID) bool { return failures(node) > o.failuresMax() })
+	nodes := slices.DeleteFunc(o.options.Members(id), func(node raft.NodeID) bool { return failures(node) > 1 })
 	slices.SortStableFunc(nodes, func(a, b raft.NodeID) int { return failures(a) - failures(b) })
 	return nodes
 }
@@ -169,13 +164,12 @@ func toNode(q *flotillav1.Request, node raft.NodeID) *flotillav1.Request {
 }
 
 func (o *Opening) asSpare(q *flotillav1.Request, node raft.NodeID) *flotillav1.Request {
-	timeout, failures := firstSpareTimeout, o.failures[follower{raft.GroupID(q.Snapshot.Group), node}]
-	if failures > 0 {
-		timeout = secondSpareTimeout
+	timeout := firstSpareTimeout
+	if o.failures[follower{raft.GroupID(q.Snapshot.Group), node}] > 0 {
+		// The router gives up at once if a node seems silent, which a new connection to another zone may.
+		timeout, q.Snapshot.Patient = secondSpareTimeout, true
 	}
-	// Otherwise the router gives up as soon as the node seems silent, which a new connection to another zone may.
-	q.Snapshot.Patient = failures == o.failuresMax()
-	q.Snapshot.Spare, q.TimeoutMs = true, uint32(timeout.Milliseconds())
+	q.Snapshot.Spare, q.TimeoutMs = true, uint32(max(min(timeout, o.options.TimeLeft/4).Milliseconds(), 1))
 	return toNode(q, node)
 }
 
@@ -196,12 +190,30 @@ func (o *Opening) Take(q *flotillav1.Request, r *flotillav1.Response) {
 	}
 }
 
-// Fail takes a request of the last round that has failed. It returns true if the next opening can do without its node.
-func (o *Opening) Fail(q *flotillav1.Request) (isReplaceable bool) {
-	if q.Snapshot.Spare {
-		o.failures[follower{raft.GroupID(q.Snapshot.Group), raft.NodeID(q.Snapshot.Nodes[0])}]++
+// Failure is what follows a failed request.
+type Failure byte
+
+const (
+	// GoesOn means that the view does without a spare of that group.
+	GoesOn Failure = iota
+	// NeedsAnotherSpare means that the caller should start a new opening.
+	NeedsAnotherSpare
+	// Fatal is the failure of a leader.
+	Fatal
+)
+
+// Fail takes a request of the last round that has failed.
+func (o *Opening) Fail(q *flotillav1.Request) Failure {
+	if !q.Snapshot.Spare {
+		return Fatal
 	}
-	return q.Snapshot.Spare
+	id := raft.GroupID(q.Snapshot.Group)
+	o.failures[follower{id, raft.NodeID(q.Snapshot.Nodes[0])}]++
+	if o.options.TimeLeft >= o.timeReserve {
+		return NeedsAnotherSpare
+	}
+	o.groups[id].spare, o.groups[id].candidates = 0, nil
+	return GoesOn
 }
 
 // View returns the view after the last round. ok is false if it lacks a shard, which has moved to another group.

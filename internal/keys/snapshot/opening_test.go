@@ -13,18 +13,18 @@ import (
 // twoShards has shard 0 in group 2, and shard 1 in group 3.
 var twoShards = &shardmap.Map{Shards: []shardmap.Assignment{{Group: 2}, {Group: 3}}}
 
-// answerAll runs an opening to its end, or until a request gets no response.
-func answerAll(o *Opening, answer func(*flotillav1.Snapshot) *flotillav1.Response) {
+// answerAll runs an opening, and reports whether it has reached its end. A request fails if its response is nil.
+func answerAll(o *Opening, answer func(*flotillav1.Snapshot) *flotillav1.Response) bool {
 	for requests := o.Next(); len(requests) > 0; requests = o.Next() {
 		for _, q := range requests {
-			r := answer(q.Snapshot)
-			if r == nil {
-				o.Fail(q)
-				return
+			if r := answer(q.Snapshot); r != nil {
+				o.Take(q, r)
+			} else if o.Fail(q) != GoesOn {
+				return false
 			}
-			o.Take(q, r)
 		}
 	}
+	return true
 }
 
 func TestAViewHasEachShardOnce(t *testing.T) {
@@ -75,25 +75,24 @@ func TestTheCutIsTheHighestMoment(t *testing.T) {
 	}
 }
 
-func TestAnOpeningAsksEachFollowerTwice(t *testing.T) {
-	const leader = 1
-	for timeLeft, want := range map[time.Duration][]uint64{time.Minute: {2, 3, 2, 3}, time.Second: {2, 3}} {
-		options := Options{ID: 1, Map: twoShards, Scope: Scope{Shards: []uint32{0}}, TimeLeft: timeLeft}
+func TestAReadInsistsOnSparesForHalfOfItsTime(t *testing.T) {
+	const leader, openingTime = 1, time.Second
+	for timeout, want := range map[time.Duration][]uint64{time.Minute: {2, 3, 2, 3}, 3 * time.Second: {2, 3, 2}, 1500 * time.Millisecond: {2, 3}} {
+		options := Options{ID: 1, Map: twoShards, Scope: Scope{Shards: []uint32{0}}, TimeLeft: timeout}
 		options.Members = func(raft.GroupID) []raft.NodeID { return []raft.NodeID{2, 3, leader} }
 		var asked []uint64
-		for hasFailed := true; hasFailed && len(asked) <= len(want); {
-			o := Open(options)
-			options.Earlier, hasFailed = o, false
-			answerAll(o, func(s *flotillav1.Snapshot) *flotillav1.Response {
+		for isOpen := false; !isOpen && len(asked) <= len(want); options.TimeLeft -= openingTime {
+			options.Earlier = Open(options)
+			isOpen = answerAll(options.Earlier, func(s *flotillav1.Snapshot) *flotillav1.Response {
 				if s.Spare && s.Step == flotillav1.Snapshot_CUT {
-					asked, hasFailed = append(asked, s.Nodes[0]), true
+					asked = append(asked, s.Nodes[0])
 					return nil
 				}
 				return &flotillav1.Response{Node: append(s.Nodes, leader)[0]}
 			})
 		}
-		if !slices.Equal(asked, want) {
-			t.Errorf("with %v left, the followers %v were asked for a spare, want %v", timeLeft, asked, want)
+		if view, _ := options.Earlier.View(); !slices.Equal(asked, want) || !slices.Equal(view.marks[2].Nodes, []uint64{leader}) {
+			t.Errorf("with a timeout of %v, the followers %v were asked, and the view is at %v; want %v and the leader", timeout, asked, view.marks[2].Nodes, want)
 		}
 	}
 }

@@ -36,7 +36,7 @@ tab, and the value. Keys and values that are not plain text are quoted. With
 A collection, such as a hash, is listed with an empty value. -o json has its type.
 
 Without PREFIX or flags it lists all keys of database 0. The list shows one
-moment. Without --timeout, it may take any time while keys arrive.
+moment. A --timeout limits the whole scan. The default applies to each page.
 
 To get the next page of a list with --limit, repeat the command with --after
 and the last key. Add --keys quoted if that key was printed in quotes. That
