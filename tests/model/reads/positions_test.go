@@ -1,6 +1,10 @@
 package reads
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/tests/model/explore"
+)
 
 const (
 	positionsFirst rule = "a read uses the positions from before its round"
@@ -35,7 +39,7 @@ func (s *positionState) owner(shard int) int {
 
 type positionModel struct{ broken rule }
 
-func (m positionModel) next(s positionState, visit func(positionState, string)) {
+func (m positionModel) Next(s positionState, visit func(positionState, string)) {
 	step := func(isEnabled bool, name string, change func(*positionState)) {
 		next := s
 		if !isEnabled || s.hasBeenRefused || s.read == ofShard0|ofShard1 {
@@ -74,7 +78,7 @@ func (m positionModel) next(s positionState, visit func(positionState, string)) 
 	}
 }
 
-func (positionModel) check(s positionState) (violated string, isResult bool) {
+func (positionModel) Check(s positionState) (violated string, isResult bool) {
 	isResult = s.read == ofShard0|ofShard1 && !s.hasBeenRefused
 	if isResult && s.occurred&(1<<s.seen) == 0 {
 		return "linearizable", true
@@ -83,8 +87,8 @@ func (positionModel) check(s positionState) (violated string, isResult bool) {
 }
 
 func TestPositions(t *testing.T) {
-	wantViolation(t, positionModel{noRule}, "")
+	explore.WantViolation(t, positionModel{noRule}, "")
 	for _, broken := range []rule{positionsFirst, waitForLocks, countDeletes, countArrivals} {
-		wantViolation(t, positionModel{broken}, "linearizable")
+		explore.WantViolation(t, positionModel{broken}, "linearizable")
 	}
 }

@@ -1,6 +1,10 @@
 package reads
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/tests/model/explore"
+)
 
 const (
 	compareCount  rule = "a commit counts the range again"
@@ -38,7 +42,7 @@ func (m rangeModel) mayRun(s rangeState, txn, group int) bool {
 	return !s.hasIntent[other] || m.homes[other] == group || m.broken == awaitLockedIn
 }
 
-func (m rangeModel) next(s rangeState, visit func(rangeState, string)) {
+func (m rangeModel) Next(s rangeState, visit func(rangeState, string)) {
 	step := func(isEnabled bool, name string, change func(*rangeState)) {
 		if next := s; isEnabled {
 			change(&next)
@@ -63,7 +67,7 @@ func (m rangeModel) next(s rangeState, visit func(rangeState, string)) {
 	}
 }
 
-func (rangeModel) check(s rangeState) (violated string, isResult bool) {
+func (rangeModel) Check(s rangeState) (violated string, isResult bool) {
 	if s.hasPhantom {
 		return "serializable", true
 	}
@@ -72,10 +76,10 @@ func (rangeModel) check(s rangeState) (violated string, isResult bool) {
 
 func TestRanges(t *testing.T) {
 	for homes := range 4 {
-		wantViolation(t, rangeModel{homes: [2]int{homes % 2, homes / 2}}, "")
+		explore.WantViolation(t, rangeModel{homes: [2]int{homes % 2, homes / 2}}, "")
 	}
 	for _, broken := range []rule{compareCount, awaitLockedIn} {
-		wantViolation(t, rangeModel{[2]int{0, 1}, broken}, "serializable")
+		explore.WantViolation(t, rangeModel{[2]int{0, 1}, broken}, "serializable")
 	}
-	wantViolation(t, rangeModel{[2]int{1, 0}, lockSpan}, "serializable")
+	explore.WantViolation(t, rangeModel{[2]int{1, 0}, lockSpan}, "serializable")
 }

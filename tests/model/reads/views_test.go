@@ -1,6 +1,15 @@
 package reads
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/tests/model/explore"
+)
+
+// rule names a rule of a protocol, which a run may break.
+type rule string
+
+const noRule rule = ""
 
 // Group A has shard 0. Shard 1 begins in group B, and may move to C.
 const (
@@ -152,7 +161,7 @@ func (m viewModel) carried(moment uint8, r rule) uint8 {
 	return moment
 }
 
-func (m viewModel) next(s viewState, visit func(viewState, string)) {
+func (m viewModel) Next(s viewState, visit func(viewState, string)) {
 	step := func(isEnabled bool, name string, change func(*viewState)) {
 		if next := s; isEnabled {
 			change(&next)
@@ -263,7 +272,7 @@ func (m viewModel) read(s viewState, group int, h holder) (g groupState, isReady
 	return g, (now.moment > s.cut || h.isFrozen) && !(g.hasIntent && now.hasIntent)
 }
 
-func (m viewModel) check(s viewState) (violated string, isResult bool) {
+func (m viewModel) Check(s viewState) (violated string, isResult bool) {
 	if !s.isCut {
 		return "", false
 	}
@@ -319,7 +328,7 @@ func TestViews(t *testing.T) {
 		{groups: []int{groupB, groupC}, shards: ofShard1, hasTxn: true, hasMove: true},
 		{groups: all, shards: both, hasTxn: true, hasMove: true},
 	} {
-		wantViolation(t, m, "")
+		explore.WantViolation(t, m, "")
 	}
 	for _, x := range []struct {
 		m        viewModel
@@ -332,6 +341,6 @@ func TestViews(t *testing.T) {
 		{oneShard, awaitIntents, "acknowledged"}, {oldMap, checkHandOffs, "acknowledged"}, {withSpare, includeSpareInCut, "spare"},
 	} {
 		x.m.broken = x.broken
-		wantViolation(t, x.m, x.violated)
+		explore.WantViolation(t, x.m, x.violated)
 	}
 }

@@ -1,4 +1,5 @@
-package reads
+// Package explore goes through all states of a small model of a protocol.
+package explore
 
 import (
 	"slices"
@@ -6,21 +7,16 @@ import (
 	"testing"
 )
 
-// rule names a rule of a protocol, which a run may break.
-type rule string
-
-const noRule rule = ""
-
-// model starts with the zero state.
-type model[S comparable] interface {
-	// next passes each successor of a state to visit.
-	next(s S, visit func(next S, step string))
-	// check returns the guarantee that a state violates, if any. isResult is true if there was something to check.
-	check(s S) (violated string, isResult bool)
+// Model starts with the zero state.
+type Model[S comparable] interface {
+	// Next passes each successor of a state to visit.
+	Next(s S, visit func(next S, step string))
+	// Check returns the guarantee that a state violates, if any. isResult is true if there was something to check.
+	Check(s S) (violated string, isResult bool)
 }
 
 // search returns the first violation, and a shortest way to it. It fails if no state has a result.
-func search[S comparable](t *testing.T, m model[S]) (violated, trace string) {
+func search[S comparable](t *testing.T, m Model[S]) (violated, trace string) {
 	t.Helper()
 	type origin struct {
 		parent int
@@ -29,7 +25,7 @@ func search[S comparable](t *testing.T, m model[S]) (violated, trace string) {
 	queue, origins := make([]S, 1), make([]origin, 1)
 	known, hasResult := map[S]bool{queue[0]: true}, false
 	for i := 0; i < len(queue); i++ {
-		violated, isResult := m.check(queue[i])
+		violated, isResult := m.Check(queue[i])
 		if hasResult = hasResult || isResult; violated != "" {
 			var steps []string
 			for ; i > 0; i = origins[i].parent {
@@ -38,7 +34,7 @@ func search[S comparable](t *testing.T, m model[S]) (violated, trace string) {
 			slices.Reverse(steps)
 			return violated, strings.Join(steps, "; ")
 		}
-		m.next(queue[i], func(next S, step string) {
+		m.Next(queue[i], func(next S, step string) {
 			if !known[next] {
 				known[next] = true
 				queue, origins = append(queue, next), append(origins, origin{i, step})
@@ -51,8 +47,8 @@ func search[S comparable](t *testing.T, m model[S]) (violated, trace string) {
 	return "", ""
 }
 
-// wantViolation fails unless a model violates the given guarantee first. If that is empty, it must violate none.
-func wantViolation[S comparable](t *testing.T, m model[S], want string) {
+// WantViolation fails unless a model violates the given guarantee first. If that is empty, it must violate none.
+func WantViolation[S comparable](t *testing.T, m Model[S], want string) {
 	t.Helper()
 	if got, trace := search(t, m); got != want {
 		t.Errorf("%+v violates %q, want %q: %s", m, got, want, trace)

@@ -1,0 +1,7 @@
+//go:build long
+
+package pipelines
+
+import "testing"
+
+func TestLongTheGuaranteesHold(t *testing.T) { TestTheGuaranteesHold(t) }
