@@ -7,6 +7,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
@@ -24,7 +25,7 @@ func TestAScanKeepsToTheProcessorsThatNodesOffer(t *testing.T) {
 		"many busy nodes":            {200, 1000, near, scanRequestsMax},
 		"a group is far from now on": {3, 333, far, 59},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			w, proceed := scanWindow{nodeCount: x.nodes}, make(chan struct{})
 			var running, done atomic.Int64
 			for range 200 {

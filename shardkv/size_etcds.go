@@ -35,7 +35,7 @@ func (g *group) measureEtcds(now time.Time) error {
 	}
 	defer view.Close()
 	var etcds []*flotillav1.EtcdSize
-	pause := time.Duration(m.size.Load().GetShards()) * etcdsPausePerShard
+	pause := min(time.Duration(m.size.Load().GetShards())*etcdsPausePerShard, time.Minute)
 	err = machine.EachEtcd(view, func(key []byte, r machine.Record) {
 		pause = 0
 		if u, ok := batches.NearlyFullEtcd(key, r.Type, r.Value); ok {
