@@ -27,6 +27,8 @@ type group struct {
 	machine *stateMachine
 	replica *statestore.Replica
 	reads   reads.Replica
+	// marksEndedAt is the last machine.TxnChanges.MarksEndedAt.
+	marksEndedAt atomic.Uint64
 	// committingTime is true while an entry that only advances the time is being committed.
 	committingTime atomic.Bool
 	// raisingLevel is true while the group's feature level is being raised.

@@ -44,6 +44,9 @@ func (g *group) stepAt(now leader.Now, in leader.Input) {
 // onCommit tells the leader what a commit has changed. The state machine calls it, so it
 // must not call the host.
 func (g *group) onCommit(changes *machine.TxnChanges) {
+	if changes.MarksEndedAt != 0 { // This must come before the lock table forgets the marks.
+		g.marksEndedAt.Store(uint64(changes.MarksEndedAt))
+	}
 	if changes.Reloaded || len(changes.Prepared)+len(changes.Resolved)+len(changes.Decided)+len(changes.Forgotten) > 0 {
 		g.stepAt(leader.Now{}, leader.EntriesCommitted{Changes: changes})
 	}
@@ -184,6 +187,9 @@ func (g *group) send(m leader.Message) {
 		verdict := flotillav1.Txn_Verdict(m.Verdict)
 		txn = &flotillav1.Txn{Step: flotillav1.Txn_RESOLVE, Participant: number, Verdict: verdict, DecidedAt: m.DecidedAt}
 	}
+	if txn.Shared = m.Turn != nil; txn.Shared {
+		txn.After = wireform.EncodeNumber(m.Turn.After)
+	}
 	q := &flotillav1.Request{Shard: number.Shard, TimeoutMs: messageTimeoutMs, Moment: m.Moment, Txn: txn}
 	g.server.options.Send(q, func(r *flotillav1.Response, err error) {
 		in := leader.ReplyReceived{Message: m}
@@ -228,6 +234,8 @@ func (c readCache) LockOn(shard shardmap.ShardID, key []byte, applied raft.Index
 	c.group.inspect(func(l *leader.Group) { lock = l.LockOn(shard, key, applied) })
 	return lock
 }
+
+func (c readCache) MarksEndedAt() raft.Index { return raft.Index(c.group.marksEndedAt.Load()) }
 
 func (c readCache) LatestIncarnation(shard shardmap.ShardID) machine.Incarnation {
 	s, _, _, _ := c.current(shard)

@@ -91,6 +91,7 @@ const (
 	// Level9 brings
 	//   - transactions that change nothing if one of their operations fails
 	//   - views, and reads of many keys that see one moment, and transactions that compare ranges
+	//   - shared transactions, whose locks do not exclude each other
 	//   - fewer groups, whose number changes rarely
 	//   - virtual etcds that no write or clear of a client can change
 	//   - writes that take a hash for absent if all its fields have expired

@@ -64,7 +64,7 @@ func newBundler(r *Router) bundler {
 // mayJoinBundle reports whether a transaction can share its steps with others, and still get its own results.
 func (c *Call) mayJoinBundle() bool {
 	q := c.Request
-	onlyOps := len(q.GetCompares())+len(q.GetOtherwise())+len(q.GetPrograms()) == 0 && q.GetTicket() == 0
+	onlyOps := len(q.GetCompares())+len(q.GetOtherwise())+len(q.GetPrograms()) == 0 && q.GetTicket() == 0 && !q.GetShared()
 	if !onlyOps || c.Urgent || q.GetTimes() {
 		return false
 	}

@@ -121,6 +121,7 @@ func (r *Router) prepare(now time.Time, p *party) {
 		Results:    p.wantsForecast(),
 		Yields:     p.yields(),
 		Ticket:     p.txn.call.Request.GetTicket(),
+		Shared:     p.txn.isShared,
 		HoldsLocks: slices.ContainsFunc(p.txn.participants(), func(other *party) bool { return other.isPrepared }),
 	}
 	p.inviteOffer(txn)
@@ -131,12 +132,15 @@ func (r *Router) decide(now time.Time, t *transaction) {
 	home := t.home()
 	c := t.call
 	txn := &flotillav1.Txn{Step: flotillav1.Txn_DECIDE, Parts: wireParts(home.parts), Verdict: flotillav1.Txn_COMPARED}
-	txn.Ticket = c.Request.GetTicket()
+	txn.Ticket, txn.Shared = c.Request.GetTicket(), t.isShared
 	if t.bundle != nil {
 		txn.Members = uint32(t.bundle.size)
 	}
 	for _, p := range t.participants() {
 		txn.Participants = append(txn.Participants, p.number.wire())
+		if t.isShared {
+			txn.Groups = append(txn.Groups, uint64(p.group))
+		}
 		txn.Results = txn.Results || p.needsResults(c)
 		if !p.conditionsHold {
 			txn.Verdict = flotillav1.Txn_NOT_COMPARED
@@ -167,7 +171,7 @@ func (p *party) wantsForecast() bool {
 	needsResolve := func(part *part) bool {
 		return part.group != p.txn.home().group && (c.needsNewVersions(part.wire.Ops) || c.needsResultsOf(part.wire.Otherwise))
 	}
-	return p.needsResults(c) && !slices.ContainsFunc(p.txn.parts, needsResolve)
+	return !p.txn.isShared && p.needsResults(c) && !slices.ContainsFunc(p.txn.parts, needsResolve)
 }
 
 // answersPrograms reports whether the group has to record responses to Redis commands (Request.Programs). Only the home

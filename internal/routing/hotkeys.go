@@ -20,7 +20,7 @@ import (
 // inviteOffer adds to a Prepare what its group needs to make an offer. The requests of a batch take no offer, because their
 // home is the group that runs it. Large transactions take none, because they would be sent once more.
 func (p *party) inviteOffer(prepare *flotillav1.Txn) {
-	if t := p.txn; prepare.Wait && !prepare.Runs && prepare.Ticket == 0 && t.call.Bytes <= limits.MergedBytesMax {
+	if t := p.txn; prepare.Wait && !prepare.Runs && !prepare.Shared && prepare.Ticket == 0 && t.call.Bytes <= limits.MergedBytesMax {
 		prepare.TakesOffer = !t.hasHadOffer
 		prepare.TakesBatchOffer = t.call.Request.GetTakesBatchOffer()
 		prepare.OtherKeys = p.otherKeys()
@@ -62,9 +62,10 @@ func (c *Call) noteOffer(refusal *flotillav1.Response) {
 	}
 }
 
-// takeOffer makes the group that has offered it the home of a new attempt, unless its shards have moved away.
+// takeOffer makes the group that has offered it the home of a new attempt, unless its shards have moved away. A shared
+// attempt has another home, and would wait for its groups out of order.
 func (t *transaction) takeOffer() {
-	if i := slices.IndexFunc(t.parties, func(p *party) bool { return p.group == t.offeredHome }); i >= 0 {
+	if i := slices.IndexFunc(t.parties, func(p *party) bool { return p.group == t.offeredHome }); i >= 0 && !t.isShared {
 		home := t.parties[i]
 		t.parties = append(slices.Delete(t.parties, i, i+1), home)
 	}
@@ -73,4 +74,4 @@ func (t *transaction) takeOffer() {
 
 // yields reports whether a participant is locked out of order, that is, before a home with a lower ID. Its Prepare then
 // waits for no lock, and its own locks give way to other requests.
-func (p *party) yields() bool { return p.group > p.txn.home().group }
+func (p *party) yields() bool { return !p.txn.isShared && p.group > p.txn.home().group }

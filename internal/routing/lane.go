@@ -138,7 +138,7 @@ func (r *Router) leaveLane(now time.Time, c *Call, f *Failure) {
 				q.unresolved = slices.Delete(q.unresolved, 0, 1)
 			}
 		}
-		if isOutcomeUnknown && (c.txn == nil || carrier.txn.isAtHome(shard)) {
+		if isOutcomeUnknown && (c.txn == nil || carrier.txn.mayBeOvertaken(shard)) {
 			r.queue(c.Lane, shard).addUnresolved(&c.number)
 		}
 	}

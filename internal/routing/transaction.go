@@ -30,10 +30,15 @@ type transaction struct {
 	// hasBatchOffer is true if a group has asked for the transaction as Redis commands, which ends the call.
 	hasBatchOffer bool
 
+	// avoidsSharedHome is true if a shared attempt has failed for a reason that may be its home.
+	avoidsSharedHome bool
+
 	// The fields from parties to decided describe the current attempt.
 
 	// parties has the participants, sorted by group, and then the home group, which decides the transaction.
 	parties []*party
+	// isShared is true if the attempt takes marks instead of locks; see shared.go.
+	isShared bool
 	// isSequential is true if the groups are prepared one at a time and wait for locked keys.
 	isSequential bool
 	// mustProbe is true if all groups must have responded recently before the first one is prepared.
@@ -94,13 +99,14 @@ func (p *party) leadShard() shardmap.ShardID { return p.parts[len(p.parts)-1].sh
 
 func (t *transaction) home() *party { return t.parties[len(t.parties)-1] }
 
-// isAtHome reports whether one of the transaction's shards belonged to the home group in the last attempt.
-func (t *transaction) isAtHome(shard shardmap.ShardID) bool {
+// mayBeOvertaken reports whether a later write of one of the transaction's shards could take effect before a late Decide of
+// the last attempt. Only locks prevent that. The home has none, and marks let other shared transactions pass.
+func (t *transaction) mayBeOvertaken(shard shardmap.ShardID) bool {
 	groupOf := func(shard shardmap.ShardID) raft.GroupID {
 		i, _ := slices.BinarySearch(t.call.laneShards, shard)
 		return t.parts[i].group
 	}
-	return groupOf(shard) == groupOf(t.call.number.shard)
+	return t.isShared || groupOf(shard) == groupOf(t.call.number.shard)
 }
 
 func (t *transaction) participants() []*party { return t.parties[:len(t.parties)-1] }
@@ -179,6 +185,7 @@ func (r *Router) startAttempt(now time.Time, t *transaction) {
 		r.finish(now, c, nil, f)
 		return
 	}
+	t.addSharedHome(now, &r.routes)
 	t.takeOffer()
 	c.state = stateStepping
 	// Prepare large parts one at a time, or they would keep all groups busy at once.
@@ -397,6 +404,7 @@ func (r *Router) retryTxn(now time.Time, t *transaction, cause Cause, d detail) 
 	}
 	renewalLimit := renewalsMax * len(t.parties)
 	isRerouted := slices.ContainsFunc(t.parts, func(p *part) bool { return r.routes.owner(p.shard()) != p.group })
+	isRerouted = isRerouted || (t.isShared && r.routes.owner(sharedHome) != t.home().group)
 	r.abortAttempt(now, t)
 	r.counters.Retries++
 	h.lastCause = cause
@@ -404,6 +412,7 @@ func (r *Router) retryTxn(now time.Time, t *transaction, cause Cause, d detail) 
 	isFirstConflict := cause == CauseLocked && !t.isSequential
 	t.isSequential = t.isSequential || rule.busy
 	t.mustProbe = !rule.busy && !isExpired && rule.next != actionFollowMove
+	t.avoidsSharedHome = t.avoidsSharedHome || (t.isShared && t.mustProbe)
 	if rule.refresh {
 		r.refresh()
 	}

@@ -390,3 +390,25 @@ func TestAFailingTransactionIsInNoBackup(t *testing.T) {
 		})
 	}
 }
+
+func TestSharedTransactionsAreSettledInTheirOrder(t *testing.T) {
+	homeLog, participantLog := newGroupLog(0), newGroupLog(1)
+	homeLog.add(&machine.RaiseLevel{Level: protocol.Level9})
+	participantLog.add(&machine.RaiseLevel{Level: protocol.Level9})
+	id := machine.SessionID{Client: 7, Birth: startTimeMs}
+	for seq := uint64(1); seq <= 4; seq++ {
+		op := machine.Op{Kind: machine.OpAppend, Key: []byte("k"), Value: fmt.Append(nil, seq)}
+		participantLog.add(&machine.Prepare{Shard: 1, Session: machine.Session{ID: id, Seq: seq, Lowest: 1}, Home: machine.TxnNumber{ID: id, Seq: seq},
+			Parts: []machine.TxnPart{{Shard: 1, Ops: []machine.Op{op}}}, IsShared: true})
+	}
+	homeLog.now = participantLog.now
+	for _, seq := range []uint64{3, 1, 4} {
+		homeLog.add(&machine.Decide{Session: machine.Session{ID: id, Seq: seq, Lowest: 1}, Verdict: machine.VerdictComparesHold,
+			Participants: []machine.TxnNumber{{Shard: 1, ID: id, Seq: seq}}, Groups: []raft.GroupID{3}, Parts: []machine.TxnPart{{}}})
+	}
+	for decided, want := range []string{"", "3", "31", "314"} {
+		if values, err := keysAt(t, participantLog.now+int64(decided), homeLog, participantLog); err != nil || values["k"] != want {
+			t.Errorf("after %d decisions, the value is %q and the error %v, want %q", decided, values["k"], err, want)
+		}
+	}
+}

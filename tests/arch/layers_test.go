@@ -67,7 +67,7 @@ var pureImports = map[string]part{
 	"shardkv/internal/leader": `raft shardctrler/shardmap shardkv/internal/locks shardkv/internal/machine
 		internal/base/assert internal/base/backoff internal/protocol/frame internal/base/keyname internal/protocol/limits
 		internal/protocol`,
-	"shardkv/internal/requests": `api/flotilla/v1 shardctrler/shardmap shardkv/internal/batches shardkv/internal/leader
+	"shardkv/internal/requests": `api/flotilla/v1 raft shardctrler/shardmap shardkv/internal/batches shardkv/internal/leader
 		shardkv/internal/machine shardkv/internal/owners shardkv/internal/wireform
 		internal/keys/access internal/keys/catalog internal/keys/lockqueue internal/keys/ownership
 		internal/protocol/frame internal/base/keyname internal/protocol/limits internal/base/phrase internal/protocol

@@ -163,7 +163,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "expired-keys-get-no-version",
 			breaks:  "each change has its own version, including the removal of an expired key",
-			changes: in("shardkv/internal/machine/expiry.go", "\td.shard.Writes++\n", ""),
+			changes: in("shardkv/internal/machine/expiry.go", "\tsh.Writes++\n", ""),
 			killers: byRapid(machine, "TestEventsAreTheWrites"),
 		},
 		{

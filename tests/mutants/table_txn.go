@@ -103,19 +103,19 @@ func txnMutants() []*mutant {
 		{
 			name:    "step-ignores-locks",
 			breaks:  "a step of a transaction waits for locked keys",
-			changes: in("shardkv/internal/machine/txn.go", "if sh.touchesLockedKey(parts[i].Compares, parts[i].Ops, parts[i].Otherwise) {", "if false {"),
+			changes: in("shardkv/internal/machine/txn.go", "if p.isBlocked(sh, &parts[i]) {", "if false {"),
 			killers: byRapid(machine, "TestTheMachineIsTheSpec"),
 		},
 		{
 			name:    "locked-key-expires",
 			breaks:  "a key does not expire while it is locked",
-			changes: in("shardkv/internal/machine/expiry.go", "if d.shard.locked(key) {", "if false {"),
+			changes: in("shardkv/internal/machine/expiry.go", "d.shard.locks[string(key)]; isLocked {", "d.shard.locks[string(key)]; isLocked && false {"),
 			killers: by(machine, "TestLockedKeysDoNotExpire"),
 		},
 		{
 			name:    "unlocked-key-never-expires",
 			breaks:  "a key that was locked when it expired is removed afterwards",
-			changes: in("shardkv/internal/machine/txn_lock.go", "		if !needsIndexEntry && m.state.indexFor(key) != leaseIndex {", "		if needsIndexEntry {"),
+			changes: in("shardkv/internal/machine/txn_lock.go", "		if !l.needsIndexEntry && m.state.indexFor(key) != leaseIndex {", "		if l.needsIndexEntry {"),
 			killers: by(machine, "TestLockedKeysDoNotExpire"),
 		},
 		{
@@ -248,7 +248,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "unknown-transaction-overtaken",
 			breaks:  "a transaction with an unknown outcome cannot take effect after the next call in any shard of its home group",
-			changes: in("internal/routing/lane.go", "(c.txn == nil || carrier.txn.isAtHome(shard)) {", "shard == c.laneShards[0] {"),
+			changes: in("internal/routing/lane.go", "(c.txn == nil || carrier.txn.mayBeOvertaken(shard)) {", "shard == c.laneShards[0] {"),
 			killers: by(routing, "TestAnUnknownTransactionIsClosedBeforeTheNextCall"),
 		},
 		{

@@ -11,6 +11,7 @@
 //	make sim ONLY=races               small clusters in which programs and plain writes use the same keys
 //	make sim ONLY=reads               small clusters in which read-only programs meet locks
 //	make sim ONLY=views               small clusters in which nodes use views, checked reads and ranges
+//	make sim ONLY=shared              the same, but most transactions are shared
 //	make sim ONLY=scans               replicas serve merged pages from tiny caches of names
 //	make sim ONLY=unreadable          parts of the states become unreadable or wrong, and must be repaired
 //	make soak DURATION=1h             new seeds until the time is over

@@ -95,7 +95,7 @@ func (w *world) beginFaults() {
 	default:
 		w.newWatcher()
 		w.beginBackups()
-		if w.options.Views {
+		if w.options.Views || w.options.Shared {
 			beginViews(w)
 		}
 		w.beginFreezes()

@@ -42,6 +42,9 @@ func (n *node) request(q *flotillav1.Request, done func(*flotillav1.Response, er
 	if ms := q.GetTimeoutMs(); ms > 0 {
 		timeout = time.Duration(ms) * time.Millisecond
 	}
+	if q.GetTxn().GetAfter().GetSeq() != 0 {
+		n.w.counts.Turns++
+	}
 	var delay time.Duration
 	if delayMax := n.w.txns.decisionDelayMax; delayMax > 0 && q.GetTxn().GetStep() == flotillav1.Txn_RESOLVE {
 		delay = n.w.upTo(delayMax)

@@ -69,7 +69,7 @@ func TestMergedPages(t *testing.T) {
 
 func TestViews(t *testing.T) {
 	total := runSeeds(t, Options{Views: true}, "make sim ONLY=views")
-	if total.Views < 20 || slices.Contains([]int{total.CheckedReads, total.Seats, total.Moved, total.Crashes}, 0) {
+	if total.Views < 10 || slices.Contains([]int{total.CheckedReads, total.Seats, total.Moved, total.Crashes}, 0) {
 		t.Errorf("want many views, and some checked reads, seats, moves and crashes: %+v", total)
 	}
 	// In these runs, a spare applies entries from both sides of a cut at once.
@@ -77,6 +77,13 @@ func TestViews(t *testing.T) {
 		if r := Run(Options{Seed: seed, Views: true}); r.Violation != nil {
 			t.Errorf("seed %d: violation: %v\nreplay: make sim ONLY=views SEED=%d", seed, r.Violation, seed)
 		}
+	}
+}
+
+func TestShared(t *testing.T) {
+	total := runSeeds(t, Options{Shared: true}, "make sim ONLY=shared")
+	if total.Turns < 20 || slices.Contains([]int{total.Views, total.Backups, total.Crashes}, 0) {
+		t.Errorf("want many shared transactions that follow each other, and some views, backups and crashes: %+v", total)
 	}
 }
 

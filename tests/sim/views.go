@@ -35,6 +35,9 @@ func onlyViews(w *world) {
 	}
 	w.profile.makeRoomForBatches()
 	w.txns.decisionDelayMax = 50 * time.Millisecond
+	if w.options.Shared {
+		onlyShared(w)
+	}
 }
 
 // viewer opens one view, and reads it. It gives up after any error of a leader.

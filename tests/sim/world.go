@@ -24,6 +24,8 @@ type Options struct {
 	Reads bool
 	// Views runs small clusters in which nodes open views beside transactions; see views.go.
 	Views bool
+	// Shared is like Views, but most writes on several groups are shared transactions.
+	Shared bool
 	// Standby runs the cluster as a standby, with a held clock and without
 	// clients. See standby.go.
 	Standby bool
@@ -107,6 +109,8 @@ type Counts struct {
 	Backups, Views int
 	// CheckedReads counts those that have passed their check, and Seats the transactions whose ranges were empty.
 	CheckedReads, Seats int
+	// Turns counts the Resolves of shared transactions that name a predecessor.
+	Turns int
 	// Thaws counts the requests to thaw a frozen group.
 	Thaws int
 	// Held counts the checks of keys that would have expired without a held
@@ -180,6 +184,7 @@ func (c *Counts) Add(o Counts) {
 	c.Views += o.Views
 	c.CheckedReads += o.CheckedReads
 	c.Seats += o.Seats
+	c.Turns += o.Turns
 	c.Thaws += o.Thaws
 	c.Held += o.Held
 	c.Spread += o.Spread
@@ -318,7 +323,7 @@ func newWorld(o Options) *world {
 	if o.Reads {
 		onlyReads(w)
 	}
-	if o.Views {
+	if o.Views || o.Shared {
 		onlyViews(w)
 	}
 	if o.Standby {

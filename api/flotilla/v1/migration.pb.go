@@ -923,10 +923,14 @@ func (x *HandedOff) GetDecisions() []*TxnDecision {
 
 // TxnDecision is what a home has decided about a transaction on several shards.
 type TxnDecision struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Home          *TxnNumber             `protobuf:"bytes,1,opt,name=home,proto3" json:"home,omitempty"`
-	Verdict       Txn_Verdict            `protobuf:"varint,2,opt,name=verdict,proto3,enum=flotilla.v1.Txn_Verdict" json:"verdict,omitempty"`
-	Participants  []*TxnNumber           `protobuf:"bytes,3,rep,name=participants,proto3" json:"participants,omitempty"`
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Home         *TxnNumber             `protobuf:"bytes,1,opt,name=home,proto3" json:"home,omitempty"`
+	Verdict      Txn_Verdict            `protobuf:"varint,2,opt,name=verdict,proto3,enum=flotilla.v1.Txn_Verdict" json:"verdict,omitempty"`
+	Participants []*TxnNumber           `protobuf:"bytes,3,rep,name=participants,proto3" json:"participants,omitempty"`
+	// The other fields are for a shared transaction. groups and after have an element for each participant.
+	Order         uint64       `protobuf:"varint,4,opt,name=order,proto3" json:"order,omitempty"`
+	Groups        []uint64     `protobuf:"varint,5,rep,packed,name=groups,proto3" json:"groups,omitempty"`
+	After         []*TxnNumber `protobuf:"bytes,6,rep,name=after,proto3" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -978,6 +982,27 @@ func (x *TxnDecision) GetVerdict() Txn_Verdict {
 func (x *TxnDecision) GetParticipants() []*TxnNumber {
 	if x != nil {
 		return x.Participants
+	}
+	return nil
+}
+
+func (x *TxnDecision) GetOrder() uint64 {
+	if x != nil {
+		return x.Order
+	}
+	return 0
+}
+
+func (x *TxnDecision) GetGroups() []uint64 {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *TxnDecision) GetAfter() []*TxnNumber {
+	if x != nil {
+		return x.After
 	}
 	return nil
 }
@@ -1216,11 +1241,14 @@ const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\aanswers\x18\x05 \x01(\v2\x17.flotilla.v1.CopyDigestR\aanswers\x12\x15\n" +
 	"\x06ago_us\x18\x06 \x01(\x03R\x05agoUs\x12\x14\n" +
 	"\x05ended\x18\a \x01(\x03R\x05ended\x126\n" +
-	"\tdecisions\x18\b \x03(\v2\x18.flotilla.v1.TxnDecisionR\tdecisions\"\xa9\x01\n" +
+	"\tdecisions\x18\b \x03(\v2\x18.flotilla.v1.TxnDecisionR\tdecisions\"\x85\x02\n" +
 	"\vTxnDecision\x12*\n" +
 	"\x04home\x18\x01 \x01(\v2\x16.flotilla.v1.TxnNumberR\x04home\x122\n" +
 	"\averdict\x18\x02 \x01(\x0e2\x18.flotilla.v1.Txn.VerdictR\averdict\x12:\n" +
-	"\fparticipants\x18\x03 \x03(\v2\x16.flotilla.v1.TxnNumberR\fparticipants\"^\n" +
+	"\fparticipants\x18\x03 \x03(\v2\x16.flotilla.v1.TxnNumberR\fparticipants\x12\x14\n" +
+	"\x05order\x18\x04 \x01(\x04R\x05order\x12\x16\n" +
+	"\x06groups\x18\x05 \x03(\x04R\x06groups\x12,\n" +
+	"\x05after\x18\x06 \x03(\v2\x16.flotilla.v1.TxnNumberR\x05after\"^\n" +
 	"\n" +
 	"CopyDigest\x12\x12\n" +
 	"\x04high\x18\x01 \x01(\x06R\x04high\x12\x10\n" +
@@ -1286,15 +1314,16 @@ var file_flotilla_v1_migration_proto_depIdxs = []int32{
 	13, // 14: flotilla.v1.TxnDecision.home:type_name -> flotilla.v1.TxnNumber
 	14, // 15: flotilla.v1.TxnDecision.verdict:type_name -> flotilla.v1.Txn.Verdict
 	13, // 16: flotilla.v1.TxnDecision.participants:type_name -> flotilla.v1.TxnNumber
-	5,  // 17: flotilla.v1.Migration.Pull:input_type -> flotilla.v1.PullRequest
-	3,  // 18: flotilla.v1.Migration.ServeShard:input_type -> flotilla.v1.ServeShardRequest
-	6,  // 19: flotilla.v1.Migration.Pull:output_type -> flotilla.v1.PullResponse
-	4,  // 20: flotilla.v1.Migration.ServeShard:output_type -> flotilla.v1.ServeShardResponse
-	19, // [19:21] is the sub-list for method output_type
-	17, // [17:19] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	13, // 17: flotilla.v1.TxnDecision.after:type_name -> flotilla.v1.TxnNumber
+	5,  // 18: flotilla.v1.Migration.Pull:input_type -> flotilla.v1.PullRequest
+	3,  // 19: flotilla.v1.Migration.ServeShard:input_type -> flotilla.v1.ServeShardRequest
+	6,  // 20: flotilla.v1.Migration.Pull:output_type -> flotilla.v1.PullResponse
+	4,  // 21: flotilla.v1.Migration.ServeShard:output_type -> flotilla.v1.ServeShardResponse
+	20, // [20:22] is the sub-list for method output_type
+	18, // [18:20] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_migration_proto_init() }

@@ -34,6 +34,8 @@ type Message struct {
 	Moment int64
 	// DecidedAt is set with Verdict; see machine.Decision.
 	DecidedAt int64
+	// Turn is set with the Verdict of a shared transaction.
+	Turn *machine.Turn
 
 	// participant is the recipient if the message carries a decision.
 	participant *participant
@@ -169,7 +171,11 @@ func (g *Group) sendDecisions(checkAll bool) {
 			p := &d.participants[i]
 			if !p.hasConfirmed && !p.inFlight && !now.Before(p.nextSend) && tracker.silentShards.mayAsk(recipient.Shard) {
 				p.inFlight = true
-				g.send(Message{Number: recipient, Verdict: d.Verdict, DecidedAt: d.DecidedAt, participant: p})
+				m := Message{Number: recipient, Verdict: d.Verdict, DecidedAt: d.DecidedAt, participant: p}
+				if d.Order != 0 {
+					m.Turn = &d.Turns[i]
+				}
+				g.send(m)
 			}
 		}
 	}

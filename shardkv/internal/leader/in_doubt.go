@@ -71,7 +71,8 @@ func (g *Group) onHomeReply(txn *openTxn, r *Reply) {
 	txn.inDoubt.nextAskAt = g.now.Time.Add(backoff.Backoff{First: askHomeAfter, Max: askHomeBackoffMax}.Delay(txn.inDoubt.failures))
 	txn.inDoubt.failures++
 	if r != nil && r.Verdict != machine.VerdictNone {
-		g.resolve(&machine.Resolve{Number: txn.number, Verdict: r.Verdict, Moment: r.Moment, DecidedAt: r.DecidedAt}, nil)
+		// The home reports the commit of a shared transaction only if it has no turn for it any more, as after a recovery.
+		g.resolve(&machine.Resolve{Number: txn.number, Verdict: r.Verdict, Moment: r.Moment, DecidedAt: r.DecidedAt, HasTurn: txn.IsMark}, nil)
 	}
 }
 

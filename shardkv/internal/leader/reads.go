@@ -14,14 +14,14 @@ import (
 
 // LockOn returns the intent behind a lock that a read has found in a view of the store. viewIndex is the
 // view's log index. LockOn returns nil if the lock has since been released, or if the view is newer than the last
-// EntriesCommitted input.
-func (g *Group) LockOn(shard shardmap.ShardID, key []byte, viewIndex raft.Index) *machine.Intent {
+// EntriesCommitted input. Of several marks, it returns the oldest.
+func (g *Group) LockOn(shard shardmap.ShardID, key []byte, viewIndex raft.Index) (oldest *machine.Intent) {
 	for _, h := range g.lockTable.HoldersOf(locks.Key{Shard: shard, Name: string(key)}) {
 		if txn := h.Owner.txn; txn != nil && txn.intent != nil && txn.intent.PrepareIndex <= viewIndex {
-			return txn.intent
+			oldest, viewIndex = txn.intent, txn.intent.PrepareIndex
 		}
 	}
-	return nil
+	return oldest
 }
 
 // Intents returns the unresolved intents that were prepared at or after firstIndex.

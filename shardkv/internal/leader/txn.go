@@ -78,7 +78,9 @@ func (g *Group) transact(r *Request, command machine.Command) {
 	case *machine.AskVerdict:
 		if d := g.decisions.byHome[c.Home]; d != nil {
 			// A decision never changes, so it can be returned without a log entry.
-			g.answer(Answer{Request: r, Result: &machine.Answer{Verdict: d.Verdict, DecidedAt: d.DecidedAt, Moment: g.replica.Moment()}})
+			a := d.Answer()
+			a.Moment = g.replica.Moment()
+			g.answer(Answer{Request: r, Result: a})
 			return
 		}
 		r.state = proposed
@@ -117,6 +119,7 @@ func (g *Group) prepare(r *Request, c *machine.Prepare) {
 		r.mode = locks.Lock
 		r.waiter = newWaiter(r, locks.Lock).addKeys(c.Parts)
 		txn = g.openTxn(txnNumberOf(c.Shard, c.Session), r.waiter.Keys, r.waiter.Spans)
+		txn.IsMark = c.IsShared
 		txn.prepare = r
 		txn.arrivedAt = g.now.Time
 		txn.inDoubt.grace = r.Txn.Grace
@@ -183,6 +186,11 @@ type resolution struct {
 // resolve proposes the home group's decision. Requests that wait for the transaction's keys are proposed right after
 // it, without waiting for its commit.
 func (g *Group) resolve(c *machine.Resolve, r *Request) {
+	if previous := g.txns.byNumber[c.After]; c.HasTurn && previous != nil && previous.intent != nil && !previous.IsReleasing() {
+		// The state machine would refuse the entry.
+		g.fail(r, refusal(Busy, "an earlier shared transaction has to be resolved first"))
+		return
+	}
 	if r != nil {
 		r.state = proposed
 	}
@@ -231,6 +239,7 @@ func (g *Group) onCommitted(changes *machine.TxnChanges) {
 			w := new(waiter).addKeys(intent.Parts)
 			txn = g.openTxn(intent.Number, w.Keys, w.Spans)
 		}
+		txn.IsMark = intent.IsShared
 		g.lockTable.Hold(&txn.holder)
 		txn.intent = intent
 		txn.Committed = true
@@ -255,7 +264,7 @@ func (g *Group) endTxn(txn *openTxn) {
 	if g.isWaiting(txn) {
 		// A retry of the Prepare is queued at this leader, and needs a new holder.
 		retryTxn := g.openTxn(txn.number, txn.Keys, txn.Spans)
-		retryTxn.prepare = txn.prepare
+		retryTxn.prepare, retryTxn.IsMark = txn.prepare, txn.IsMark
 		txn.prepare.waiter.LockHolder = &retryTxn.holder
 	}
 	g.markReady(g.lockTable.Release(&txn.holder))

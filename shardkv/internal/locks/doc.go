@@ -14,6 +14,8 @@
 //	Barrier   until its release is committed        no, but later Locks wait until it has left
 //	Lock      until its release is proposed         yes, if they name one of its keys
 //
+// A mark is a Lock that waits neither for other marks nor for requests for them.
+//
 // A request can also wait for a holder regardless of keys; see Waiter.AwaitedHolder. A fence blocks only the Writes that arrive
 // after it. It protects a command that keeps failing because of conflicting writes. A full fence blocks all requests that
 // lack its ticket, and those that have it overtake them. The caller must limit its time.

@@ -42,6 +42,8 @@ type Holder[H, W any] struct {
 	Keys  []Key
 	// Spans are the ranges that a transaction has compared. They block all requests but Reads.
 	Spans []Span
+	// IsMark is true if the holder does not block Locks whose LockHolder is a mark too.
+	IsMark bool
 	// IsFence is true if the holder blocks only Writes. A fence protects a command that keeps failing because of them.
 	IsFence bool
 	// Ticket is not 0 for a full fence, which blocks all requests except those whose Waiter.Fence has the same ticket.
@@ -459,7 +461,9 @@ func (t *Table[H, W]) blockerOf(w *Waiter[H, W]) *blocker[H, W] {
 	}
 	// A request overtakes those that wait if it has a fence already, because they may wait for that fence.
 	hasFence := w.Fence != nil && slices.ContainsFunc(t.holders, w.HasTicketOf)
-	overtakes := func(other *Waiter[H, W]) bool { return other.isFenced() || (hasFence && other.state == waiting) }
+	overtakes := func(other *Waiter[H, W]) bool {
+		return other.isFenced() || (hasFence && other.state == waiting) || (w.isMark() && other.isMark())
+	}
 	var sharedHolder *Holder[H, W]
 	for _, k := range w.Keys {
 		q := t.keys[k]
@@ -505,6 +509,8 @@ func (w *Waiter[H, W]) HasTicketOf(h *Holder[H, W]) bool {
 	return h != nil && w.Fence != nil && w.Fence.Ticket == h.Ticket
 }
 
+func (w *Waiter[H, W]) isMark() bool { return w.Mode == Lock && w.LockHolder.IsMark }
+
 // isFenced reports whether a request waits for a fence. No Lock waits behind it: the fenced command may itself
 // wait for that Lock's transaction.
 func (w *Waiter[H, W]) isFenced() bool {
@@ -519,7 +525,7 @@ func (h *Holder[H, W]) blocks(w *Waiter[H, W]) bool {
 		return !w.HasTicketOf(h)
 	case h.IsFence:
 		return w.Mode == Write && w.arrivalNumber > h.addedAt
-	case w.Mode == Lock && w.LockHolder == h:
+	case w.Mode == Lock && w.LockHolder == h, h.IsMark && w.isMark():
 		return false
 	}
 	return !h.isReleasing || w.Mode == Read || w.Mode == Barrier

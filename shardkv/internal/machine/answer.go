@@ -65,6 +65,8 @@ type Answer struct {
 	ResultBytes uint64
 	// DecidedAt is set for AskVerdict; see Decision.DecidedAt. Replicas may differ in it.
 	DecidedAt int64
+	// Order is set for AskVerdict; see Decision.Order.
+	Order uint64
 }
 
 // Result is what one operation returns. Its exported fields are explained at the API's message flotillav1.Result.

@@ -47,6 +47,7 @@
 //	exactly_once.go, session.go, slot.go, watermark.go          sessions and their recorded answers
 //	txn.go, txn_parts.go, txn_lock.go                           transactions on several shards, and the keys that they lock
 //	txn_range.go                                                compares and locks of spans
+//	txn_shared.go                                               shared transactions, whose locks do not exclude each other
 //	txn_command.go, txn_record.go                               their log entries and stored records
 //	program_batch.go                                            Redis programs that share an entry
 //	frame.go, frame_read.go, frame_programs.go                  frames of writes, of reads and of programs
@@ -394,7 +395,7 @@
 //	         | flags 1 (1 last; from level 6 on, 2 verified by digests) | items
 //	         13 activate: to bytes | time v | writes uv | digest | pause v | ended v
 //	         from level 2 on also: moment v | decisions, a uv count followed by that many of
-//	         number | verdict 1 | participants numbers
+//	         number | a decision, as it is stored
 //	items    a uv count followed by that many of
 //	item     kind 1 ('k' key, 'a' answer, 'S' session, 'C' cleared span) | name bytes | exists 1 | stored bytes (if it exists)
 //	digest   of keys, then of answers: high 8 | low 8 | count uv | bytes uv
@@ -402,10 +403,12 @@
 // From level 2 on:
 //
 //	prepare  shard uv | client 8 | birth v | seq uv | lowest uv | home number | moment v | parts
-//	         | the byte 1, if it wants results (level 7)
+//	         | the byte 1, if it wants results (level 7), or 2, if it is shared (level 9)
 //	decide   shard uv | client 8 | birth v | seq uv | lowest uv | moment v
-//	         | verdict 1 (from level 9 on, plus 64 if ops fail elsewhere, 128 if otherwise does) | participants numbers | parts
+//	         | verdict 1 (from level 9 on, plus 32 if it is shared, 64 if ops fail elsewhere, 128 if otherwise does)
+//	         | participants numbers | if it is shared, the group of each uv | parts
 //	resolve  number of the prepare | verdict 1 | moment v | from level 9 on, if known: by how much the decision is earlier v
+//	         | if it has a turn: number of the previous prepare
 //	ask      number of the decide | moment v
 //	forget   numbers of decides | moment v
 //	settled  floor of the membership uv | from level 8 on: ID of the order uv
@@ -463,11 +466,13 @@
 //	'f' shard 4 | incarnation 8 | expiry 8 | key      the same for a key that holds a lease (from level 7 on)
 //	'a' shard 4 | incarnation 8 | client 8 | birth 8 | slot 2   an answer, or a leftover
 //	'w' client 8 | birth 8                            the watermark of a compacted session: uv
-//	't' shard 4 | client 8 | birth 8 | seq 8          an intent, by the number of its prepare: home number | verdict 1
+//	't' shard 4 | client 8 | birth 8 | seq 8          an intent, by the number of its prepare: home number | verdict 1 (plus 32 if it is shared)
 //	                                                  | time of prepare v | lowest uv | most bytes of results uv | parts
 //	                                                  | from level 9 on: failures, left out if there are none
 //	'l' shard 4 | incarnation 8 | key                 (empty) an intent has locked that key
-//	'q' shard 4 | client 8 | birth 8 | seq 8          a decision, by the number of its decide: verdict 1 | participants numbers
+//	'q' shard 4 | client 8 | birth 8 | seq 8          a decision, by the number of its decide: verdict 1 (plus 32 if it is shared)
+//	                                                  | participants numbers | if it is shared: order uv, and for each participant:
+//	                                                  group uv | number of the previous prepare
 //	'p' begins at 8                                   a piece of a command that is not complete: number of the command uv | term uv | time v | data
 //
 // An entry of the expiry index may be outdated: the expiry in the key's own record counts. So

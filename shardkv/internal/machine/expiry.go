@@ -137,8 +137,7 @@ func (m *Machine) removeAllExpired(b *statestore.Batch, sh *Shard) (hasMore bool
 func (m *Machine) removeIfExpired(b *statestore.Batch, d dueKey) error {
 	b.Delete(d.indexKey)
 	_, key, _ := splitExpiryKey(d.indexKey)
-	storeKey := valueKey(d.shard.ID, d.shard.Incarnation, key)
-	stored, ok, err := b.Get(storeKey)
+	stored, ok, err := b.Get(valueKey(d.shard.ID, d.shard.Incarnation, key))
 	if err != nil || !ok {
 		return err
 	}
@@ -150,27 +149,34 @@ func (m *Machine) removeIfExpired(b *statestore.Batch, d dueKey) error {
 		m.askForSweep(b, d, key, &r)
 		return nil
 	}
-	if d.shard.locked(key) {
-		d.shard.locks[string(key)] = true
+	if l, isLocked := d.shard.locks[string(key)]; isLocked {
 		// A locked key does not expire. unlockPart restores its index entry, which was deleted above.
+		l.needsIndexEntry = true
+		d.shard.locks[string(key)] = l
 		return nil
 	}
+	return removeExpiredKey(m, b, d.shard, key, &r)
+}
+
+// removeExpiredKey removes a key, whose record is r.
+func removeExpiredKey(m *Machine, b *statestore.Batch, sh *Shard, key []byte, r *Record) (err error) {
 	if r.Type == typeStage && keyname.IsAncillary(key) {
-		return beginCleanup(m, b, d.shard, key)
+		return beginCleanup(m, b, sh, key)
 	}
 	if id := r.collectionID(); id != 0 {
-		if err := beginCleanup(m, b, d.shard, keyname.Remnant(key, id)); err != nil {
+		if err := beginCleanup(m, b, sh, keyname.Remnant(key, id)); err != nil {
 			return err
 		}
 	}
-	if d.shard.isTracked() {
-		err = m.tracker.noteKey(b, d.shard, storeKey, key)
+	storeKey := valueKey(sh.ID, sh.Incarnation, key)
+	if sh.isTracked() {
+		err = m.tracker.noteKey(b, sh, storeKey, key)
 	}
 	b.Delete(storeKey)
 	m.lastWrites.note(key)
-	d.shard.Writes++
+	sh.Writes++
 	// No recorded answer carries the new write count, so the shard's record must.
-	m.save(d.shard)
-	m.History.add(d.shard, EventExpired, key, nil, 0)
+	m.save(sh)
+	m.History.add(sh, EventExpired, key, nil, 0)
 	return err
 }

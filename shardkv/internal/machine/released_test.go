@@ -205,6 +205,7 @@ var releasedBytes = map[uint32]map[string]string{
 		"rare states":   "b2f386c8e3710cd713653a46006fcc51",
 		"trials":        "c969cb74655c12329508f64592e428a9",
 		"ranges":        "86fd3be601c7503db61980420222b68a",
+		"shared":        "997d1b0fad7aca0c078d75e69cb517cb",
 	},
 }
 
@@ -238,6 +239,7 @@ var histories = []struct {
 	{"rare states", protocol.Level7, recordRareStates},
 	{"trials", protocol.Level9, recordDryRuns},
 	{"ranges", protocol.Level9, recordRanges},
+	{"shared", protocol.Level9, recordShared},
 }
 
 // TestReleasedBytes applies a fixed sequence of commands at each level, and compares all stored

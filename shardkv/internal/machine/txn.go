@@ -35,6 +35,8 @@ type Intent struct {
 	Home TxnNumber
 	// Verdict tells whether the participant's compares hold.
 	Verdict Verdict
+	// IsShared is true if its locks are marks; see txn_shared.go.
+	IsShared bool
 	// Time is the group's time at Prepare. The operations run as of that time.
 	Time  int64
 	Parts []TxnPart
@@ -61,11 +63,20 @@ type Decision struct {
 	Home         TxnNumber
 	Verdict      Verdict
 	Participants []TxnNumber
+	// Order is 0 unless the transaction is shared. It is then higher than that of all earlier decisions that the home still has.
+	Order uint64
+	// Turns has an element for each participant of a shared transaction.
+	Turns []Turn
 	// DecidedAt is the home's moment at the end of the deciding entry. It is not stored, and is 0 if this replica has not
 	// applied that entry since its start.
 	DecidedAt int64
 	// size is the stored size in bytes.
 	size int
+}
+
+// Answer returns the answer to AskVerdict.
+func (decision *Decision) Answer() *Answer {
+	return &Answer{Verdict: decision.Verdict, DecidedAt: decision.DecidedAt, Order: decision.Order}
 }
 
 // TxnChanges describes how a commit has changed the transactions of a group. A transaction can be in two lists, so the
@@ -75,7 +86,9 @@ type TxnChanges struct {
 	Reloaded bool
 	// Resolved lists the intents that were removed.
 	Resolved []TxnNumber
-	Prepared []*Intent
+	// MarksEndedAt is the index of the last entry that has removed a shared intent, or 0.
+	MarksEndedAt raft.Index
+	Prepared     []*Intent
 	// Forgotten lists the decisions that were removed, or whose shard was handed off.
 	Forgotten []TxnNumber
 	// Decided lists the decisions that this group must send to the participants.
@@ -86,6 +99,8 @@ type TxnChanges struct {
 type txns struct {
 	intents   map[TxnNumber]*Intent
 	decisions map[TxnNumber]*Decision
+	// shared has the decisions with an Order, in that order.
+	shared []*Decision
 	// intentBytes and decisionBytes are the total sizes in the store.
 	intentBytes   int
 	decisionBytes int
@@ -141,8 +156,8 @@ func (m *Machine) raiseMoment(moment int64) {
 
 // beginStep checks whether the group can apply a new step. If so, the answer that it returns is nil. Otherwise the
 // answer is a refusal, or the recorded answer of an earlier attempt.
-func (m *Machine) beginStep(b *statestore.Batch, step TxnNumber, lowest uint64, parts []TxnPart, programs []ProgramAnswer) (partsRun, *Answer, error) {
-	p := partsRun{m: m, b: b, parts: parts}
+func (m *Machine) beginStep(p partsRun, step TxnNumber, lowest uint64, programs []ProgramAnswer) (partsRun, *Answer, error) {
+	b, parts := p.b, p.parts
 	answerShard, refusal := m.servedShard(step.Shard)
 	if refusal != nil {
 		return p, refusal, nil
@@ -153,7 +168,7 @@ func (m *Machine) beginStep(b *statestore.Batch, step TxnNumber, lowest uint64, 
 		_, a, err := m.openSession(b, p.number)
 		return p, withVerdict(a), err
 	}
-	if problem := validateParts(step, parts, programs); problem != "" {
+	if problem := p.validate(step, programs); problem != "" {
 		return p, Refuse(CodeInvalid, problem), nil
 	}
 	refusal = p.findShards()
@@ -165,7 +180,7 @@ func (m *Machine) beginStep(b *statestore.Batch, step TxnNumber, lowest uint64, 
 		if sh.Quarantined && parts[i].hasKeys() {
 			return p, RefuseQuarantined(sh.ID), nil
 		}
-		if sh.touchesLockedKey(parts[i].Compares, parts[i].Ops, parts[i].Otherwise) {
+		if p.isBlocked(sh, &parts[i]) {
 			return p, refuseLocked(sh), nil
 		}
 		if m.isTimeAhead() && m.wouldExpireEarly(parts[i].Ops, parts[i].Otherwise) {
@@ -175,8 +190,16 @@ func (m *Machine) beginStep(b *statestore.Batch, step TxnNumber, lowest uint64, 
 	return p, nil, nil
 }
 
-// validateParts returns an error message if the parts are not valid for a step, and "" otherwise.
-func validateParts(step TxnNumber, parts []TxnPart, programs []ProgramAnswer) string {
+func (p *partsRun) isBlocked(sh *Shard, part *TxnPart) bool {
+	if p.isShared {
+		return sh.blocksMarks(part)
+	}
+	return sh.touchesLockedKey(part.Compares, part.Ops, part.Otherwise)
+}
+
+// validate returns an error message if the parts are not valid for a step, and "" otherwise.
+func (p *partsRun) validate(step TxnNumber, programs []ProgramAnswer) string {
+	parts, mayBeEmpty := p.parts, p.isShared
 	if step.Seq == 0 || len(parts) == 0 || parts[len(parts)-1].Shard != step.Shard {
 		return "a step of a transaction needs a number in the last of its shards"
 	}
@@ -186,7 +209,7 @@ func validateParts(step TxnNumber, parts []TxnPart, programs []ProgramAnswer) st
 			return "the parts of a transaction must be in the order of their shards"
 		}
 		answeredInShard := func(a ProgramAnswer) bool { return a.Shard == p.Shard }
-		if !p.hasKeys() && !slices.ContainsFunc(programs, answeredInShard) {
+		if !p.hasKeys() && !mayBeEmpty && !slices.ContainsFunc(programs, answeredInShard) {
 			return fmt.Sprintf("the transaction has no keys in shard %d", p.Shard)
 		}
 		for _, ops := range [...][]Op{p.Ops, p.Otherwise} {
@@ -214,7 +237,12 @@ func (m *Machine) prepare(b *statestore.Batch, c *Prepare) (*Answer, error) {
 	if intent := m.txns.intents[step]; intent != nil {
 		return intent.Answer(), nil
 	}
-	p, a, err := m.beginStep(b, step, c.Session.Lowest, c.Parts, nil)
+	if c.IsShared {
+		if refusal := refuseShared(m, c.Home.Shard, c.Parts); refusal != nil {
+			return refusal, nil
+		}
+	}
+	p, a, err := m.beginStep(partsRun{m: m, b: b, parts: c.Parts, isShared: c.IsShared}, step, c.Session.Lowest, nil)
 	if a != nil || err != nil {
 		return a, err
 	}
@@ -249,7 +277,7 @@ func (m *Machine) prepare(b *statestore.Batch, c *Prepare) (*Answer, error) {
 	}
 	s.pins++
 	parts, encodedParts := m.loss.partsToStore(m.lastWrites.index, c, verdict)
-	intent := &Intent{Number: step, Home: c.Home, Verdict: verdict, Time: m.state.Time, Parts: parts, ResultBytes: uint64(resultBytes), Failures: failures, PrepareIndex: m.tracker.index, lowest: p.number.lowest}
+	intent := &Intent{Number: step, Home: c.Home, Verdict: verdict, IsShared: c.IsShared, Time: m.state.Time, Parts: parts, ResultBytes: uint64(resultBytes), Failures: failures, PrepareIndex: m.tracker.index, lowest: p.number.lowest}
 	m.storeIntent(b, intent, encodedParts)
 	a = m.scratch.newAnswer(0)
 	a.Verdict = verdict
@@ -288,7 +316,16 @@ func verdictOf(compared bool) Verdict {
 
 func (m *Machine) decide(b *statestore.Batch, c *Decide) (*Answer, error) {
 	step := TxnNumber{Shard: c.Shard, ID: c.Session.ID, Seq: c.Session.Seq}
-	p, a, err := m.beginStep(b, step, c.Session.Lowest, c.Parts, c.Programs)
+	isShared := len(c.Groups) > 0
+	if isShared {
+		if refusal := refuseShared(m, c.Shard, nil); refusal != nil {
+			return refusal, nil
+		}
+		if len(c.Parts) != 1 || c.Parts[0].hasKeys() || len(c.Programs) > 0 {
+			return Refuse(CodeInvalid, "the home of a shared transaction has no keys of its own"), nil
+		}
+	}
+	p, a, err := m.beginStep(partsRun{m: m, b: b, parts: c.Parts, isShared: isShared}, step, c.Session.Lowest, c.Programs)
 	if a != nil || err != nil {
 		return a, err
 	}
@@ -338,6 +375,9 @@ func (m *Machine) decide(b *statestore.Batch, c *Decide) (*Answer, error) {
 	}
 	if len(c.Participants) > 0 {
 		decision := &Decision{Home: step, Verdict: verdict, Participants: c.Participants}
+		if isShared {
+			m.txns.takeTurns(decision, c.Groups)
+		}
 		m.storeDecision(b, decision)
 		m.txns.changes.Decided = append(m.txns.changes.Decided, decision)
 		m.txns.undated = append(m.txns.undated, decision)
@@ -355,6 +395,9 @@ func (m *Machine) resolve(b *statestore.Batch, c *Resolve) (*Answer, error) {
 	if intent == nil {
 		return m.resolveWithoutIntent(b, c)
 	}
+	if refusal := m.txns.refuseOutOfTurn(intent, c); refusal != nil {
+		return refusal, nil
+	}
 	m.Resolutions.begin(m, b, intent, c)
 	defer m.Resolutions.end(b)
 	if c.Verdict == VerdictAborted {
@@ -367,6 +410,11 @@ func (m *Machine) resolve(b *statestore.Batch, c *Resolve) (*Answer, error) {
 	if refusal := p.findShards(); refusal != nil {
 		// This cannot happen, because a shard with locked keys is not handed off.
 		return refusal, nil
+	}
+	if intent.IsShared {
+		if err := removeExpiredMarked(m, b, intent); err != nil {
+			return nil, err
+		}
 	}
 	a, err := p.run(c.Verdict, intent.Time)
 	if err != nil {
@@ -461,7 +509,7 @@ func (m *Machine) askVerdict(b *statestore.Batch, home TxnNumber) (*Answer, erro
 		return refusal, nil
 	}
 	if d := m.txns.decisions[home]; d != nil {
-		return &Answer{Verdict: d.Verdict, DecidedAt: d.DecidedAt}, nil
+		return d.Answer(), nil
 	}
 	a, err := m.closeStep(b, sh, home)
 	if err != nil || a.Refused != CodeOK {

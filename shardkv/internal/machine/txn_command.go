@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -64,6 +65,8 @@ type Prepare struct {
 	Parts []TxnPart
 	// WantsResults asks for a forecast of the results; see forecast.go. It needs feature level 7.
 	WantsResults bool
+	// IsShared asks for marks instead of locks; see txn_shared.go. It excludes WantsResults.
+	IsShared bool
 
 	// encodedParts is the encoding of Parts. It is set only in a decoded command.
 	encodedParts []byte
@@ -81,6 +84,8 @@ type Decide struct {
 	OpsFail, OtherwiseFails bool
 	// Participants has the number of each participant's Prepare.
 	Participants []TxnNumber
+	// Groups is empty unless the transaction is shared. It then has the group of each participant.
+	Groups []raft.GroupID
 	// Parts is sorted by shard.
 	Parts []TxnPart
 	// Programs are the answers of Redis programs, to be recorded if all compares hold. If one of their sequence numbers
@@ -96,6 +101,9 @@ type Resolve struct {
 	Moment  int64
 	// DecidedAt is Decision.DecidedAt. Only views use it. It must be 0 below level 9.
 	DecidedAt int64
+	// HasTurn must be true for the commit of a shared transaction. After is then Turn.After.
+	HasTurn bool
+	After   TxnNumber
 }
 
 // AskVerdict asks the home what was decided. If nothing was, it closes the number, so that the
@@ -210,7 +218,9 @@ func (c *Prepare) encode(e *encoder) {
 	c.Home.encode(e)
 	e.int(c.Moment)
 	encodeTxnParts(e, c.Parts)
-	if c.WantsResults {
+	if c.IsShared {
+		e.byte(prepareIsShared)
+	} else if c.WantsResults {
 		e.byte(prepareWantsResults)
 	}
 }
@@ -227,8 +237,8 @@ func decodePrepare(d *decoder) *Prepare {
 	rest := d.b
 	c.Parts = decodeTxnParts(d)
 	c.encodedParts = rest[:len(rest)-len(d.b)]
-	if len(d.b) > 0 && d.b[0] == prepareWantsResults {
-		c.WantsResults = true
+	if len(d.b) > 0 && (d.b[0] == prepareWantsResults || d.b[0] == prepareIsShared) {
+		c.WantsResults, c.IsShared = d.b[0] == prepareWantsResults, d.b[0] == prepareIsShared
 		d.b = d.b[1:]
 	}
 	return c
@@ -244,8 +254,11 @@ func (c *Decide) encode(e *encoder) {
 	e.uint(uint64(c.Shard))
 	c.Session.encode(e)
 	e.int(c.Moment)
-	e.byte(byte(c.Verdict) | bitIf(c.OpsFail, decideOpsFail) | bitIf(c.OtherwiseFails, decideOtherwiseFails))
+	e.byte(byte(c.Verdict) | bitIf(c.OpsFail, decideOpsFail) | bitIf(c.OtherwiseFails, decideOtherwiseFails) | bitIf(len(c.Groups) > 0, sharedFlag))
 	encodeTxnNumbers(e, c.Participants)
+	for _, group := range c.Groups {
+		e.uint(uint64(group))
+	}
 	encodeTxnParts(e, c.Parts)
 	if len(c.Programs) > 0 {
 		encodePrograms(e, c.Programs)
@@ -255,10 +268,13 @@ func (c *Decide) encode(e *encoder) {
 func decodeDecide(d *decoder) *Decide {
 	c := &Decide{Shard: shardmap.ShardID(d.uint()), Session: decodeSession(d), Moment: d.int()}
 	verdict := d.byte()
-	c.Verdict = Verdict(verdict &^ (decideOpsFail | decideOtherwiseFails))
+	c.Verdict = Verdict(verdict &^ (decideOpsFail | decideOtherwiseFails | sharedFlag))
 	c.OpsFail = verdict&decideOpsFail != 0
 	c.OtherwiseFails = verdict&decideOtherwiseFails != 0
 	c.Participants = decodeTxnNumbers(d)
+	for i := 0; verdict&sharedFlag != 0 && i < len(c.Participants); i++ {
+		c.Groups = append(c.Groups, raft.GroupID(d.uint()))
+	}
 	c.Parts = decodeTxnParts(d)
 	if len(d.b) > 0 {
 		c.Programs = decodePrograms(d)
@@ -270,8 +286,11 @@ func (c *Resolve) encode(e *encoder) {
 	c.Number.encode(e)
 	e.byte(byte(c.Verdict))
 	e.int(c.Moment)
-	if c.DecidedAt != 0 {
+	if c.DecidedAt != 0 || c.HasTurn {
 		e.int(c.Moment - c.DecidedAt)
+	}
+	if c.HasTurn {
+		c.After.encode(e)
 	}
 }
 
@@ -279,6 +298,9 @@ func decodeResolve(d *decoder) *Resolve {
 	c := &Resolve{Number: decodeTxnNumber(d), Verdict: Verdict(d.byte()), Moment: d.int()}
 	if len(d.b) > 0 {
 		c.DecidedAt = c.Moment - d.int()
+	}
+	if c.HasTurn = len(d.b) > 0; c.HasTurn {
+		c.After = decodeTxnNumber(d)
 	}
 	return c
 }

@@ -10,6 +10,14 @@ import (
 // A transaction on several groups locks its keys between its two phases, Prepare and Resolve. For that time the group
 // stores an intent: the transaction's compares and operations, in one part for each shard. A span is a range of keys.
 
+// keyLock is the lock of one transaction, or the marks of shared ones.
+type keyLock struct {
+	// marks counts the operations of shared transactions on the key.
+	marks int32
+	// needsIndexEntry is true if the key's entry in the expiry index may have been deleted while it was locked.
+	needsIndexEntry bool
+}
+
 // refuseLocked returns the answer to a write that uses a locked key. The answer is not recorded, so the write can be
 // retried with the same sequence number when the key is free.
 func refuseLocked(sh *Shard) *Answer {
@@ -114,10 +122,16 @@ func (m *Machine) trackIntent(intent *Intent, restored bool) {
 	for i := range intent.Parts {
 		sh := m.shards[intent.Parts[i].Shard]
 		if sh.locks == nil {
-			sh.locks = make(map[string]bool)
+			sh.locks = make(map[string]keyLock)
 		}
 		wasLocked := sh.Locked()
-		intent.Parts[i].EachKey(func(key []byte) { sh.locks[string(key)] = restored })
+		intent.Parts[i].EachKey(func(key []byte) {
+			l := sh.locks[string(key)]
+			if l.needsIndexEntry = l.needsIndexEntry || restored; intent.IsShared {
+				l.marks++
+			}
+			sh.locks[string(key)] = l
+		})
 		sh.lockSpans(intent.Number, &intent.Parts[i])
 		if sh.Locked() != wasLocked {
 			m.lockChangeShards = append(m.lockChangeShards, sh)
@@ -131,6 +145,9 @@ func (m *Machine) unlock(b *statestore.Batch, intent *Intent) error {
 	delete(m.txns.intents, intent.Number)
 	m.txns.intentBytes -= intent.size
 	m.txns.changes.Resolved = append(m.txns.changes.Resolved, intent.Number)
+	if intent.IsShared {
+		m.txns.changes.MarksEndedAt = m.tracker.index
+	}
 	for i := range intent.Parts {
 		m.shards[intent.Parts[i].Shard].unlockSpans(intent.Number)
 		if err := m.unlockPart(b, &intent.Parts[i]); err != nil {
@@ -146,15 +163,19 @@ func (m *Machine) unlockPart(b *statestore.Batch, p *TxnPart) (lastErr error) {
 	sh := m.shards[p.Shard]
 	v := m.viewOf(b, sh)
 	p.EachKey(func(key []byte) {
-		needsIndexEntry, isLocked := sh.locks[string(key)]
+		l, isLocked := sh.locks[string(key)]
 		if !isLocked {
+			return
+		}
+		if l.marks--; l.marks > 0 {
+			sh.locks[string(key)] = l
 			return
 		}
 		delete(sh.locks, string(key))
 		b.Delete(m.lockKey(sh, key))
 		// A restarted replica stores the entry in any case. For a lease that was written below level 7, it is a new one.
 		// So all replicas must store the entries of leases.
-		if !needsIndexEntry && m.state.indexFor(key) != leaseIndex {
+		if !l.needsIndexEntry && m.state.indexFor(key) != leaseIndex {
 			return
 		}
 		r, _, err := v.get(key)

@@ -48,13 +48,13 @@ func sortedIntents(intents map[TxnNumber]*Intent) []*Intent {
 }
 
 func sortedDecisions(decisions map[TxnNumber]*Decision) []*Decision {
-	return slices.SortedFunc(maps.Values(decisions), func(a, b *Decision) int { return a.Home.compare(b.Home) })
+	return slices.SortedFunc(maps.Values(decisions), byOrder)
 }
 
 // encodeHead encodes the fields that precede the parts.
 func (intent *Intent) encodeHead(e *encoder) {
 	intent.Home.encode(e)
-	e.byte(byte(intent.Verdict))
+	e.byte(byte(intent.Verdict) | bitIf(intent.IsShared, sharedFlag))
 	e.int(intent.Time)
 	e.uint(intent.lowest)
 	e.uint(intent.ResultBytes)
@@ -74,6 +74,8 @@ func (intent *Intent) withFailures(encoded []byte) []byte {
 func decodeIntent(n TxnNumber, b []byte) (*Intent, error) {
 	d := decoder{b: b}
 	intent := &Intent{Number: n, Home: decodeTxnNumber(&d), Verdict: Verdict(d.byte()), Time: d.int(), lowest: d.uint(), ResultBytes: d.uint(), Parts: decodeTxnParts(&d), size: len(b)}
+	intent.IsShared = intent.Verdict&sharedFlag != 0
+	intent.Verdict &^= sharedFlag
 	if len(d.b) > 0 {
 		intent.Failures = decodeFailures(&d)
 	}
@@ -81,12 +83,20 @@ func decodeIntent(n TxnNumber, b []byte) (*Intent, error) {
 }
 
 func (decision *Decision) encode(e *encoder) {
-	e.byte(byte(decision.Verdict))
+	e.byte(byte(decision.Verdict) | bitIf(decision.Order != 0, sharedFlag))
 	encodeTxnNumbers(e, decision.Participants)
+	if decision.Order != 0 {
+		decision.encodeTurns(e)
+	}
 }
 
 func decodeDecision(home TxnNumber, d *decoder) *Decision {
-	return &Decision{Home: home, Verdict: Verdict(d.byte()), Participants: decodeTxnNumbers(d)}
+	decision := &Decision{Home: home, Verdict: Verdict(d.byte()), Participants: decodeTxnNumbers(d)}
+	if decision.Verdict&sharedFlag != 0 {
+		decision.Verdict &^= sharedFlag
+		decision.decodeTurns(d)
+	}
+	return decision
 }
 
 func (m *Machine) storeDecision(b *statestore.Batch, decision *Decision) {
@@ -101,12 +111,19 @@ func (t *txns) addDecision(decision *Decision) {
 	t.dropDecision(decision.Home)
 	t.decisions[decision.Home] = decision
 	t.decisionBytes += decision.size
+	if decision.Order != 0 {
+		i, _ := slices.BinarySearchFunc(t.shared, decision, byOrder)
+		t.shared = slices.Insert(t.shared, i, decision)
+	}
 }
 
 func (t *txns) dropDecision(home TxnNumber) {
 	if decision := t.decisions[home]; decision != nil {
 		t.decisionBytes -= decision.size
 		delete(t.decisions, home)
+		if i, isShared := slices.BinarySearchFunc(t.shared, decision, byOrder); isShared {
+			t.shared = slices.Delete(t.shared, i, i+1)
+		}
 	}
 }
 
@@ -126,7 +143,7 @@ func (m *Machine) decisionsOf(shard shardmap.ShardID) (decisions []*Decision) {
 			decisions = append(decisions, decision)
 		}
 	}
-	slices.SortFunc(decisions, func(a, b *Decision) int { return a.Home.compare(b.Home) })
+	slices.SortFunc(decisions, byOrder)
 	return decisions
 }
 

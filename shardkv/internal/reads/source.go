@@ -36,6 +36,8 @@ type Cache interface {
 	AppendUnlocked(copies []machine.Copy, applied raft.Index, shards []uint32) []machine.Copy
 	// LockOn is leader.Group.LockOn.
 	LockOn(shard shardmap.ShardID, key []byte, applied raft.Index) *machine.Intent
+	// MarksEndedAt returns an index after which no mark has ended that LockOn has forgotten.
+	MarksEndedAt() raft.Index
 	// LatestIncarnation belongs to no view, so it is good only for prefetching.
 	LatestIncarnation(shardmap.ShardID) machine.Incarnation
 }
@@ -195,7 +197,8 @@ func (s *Source) open(shard shardmap.ShardID, keys *machine.Query, passes passin
 // ended, but a slow program may still come back to the key, or get to its pages.
 func (s *Source) lockOn(shard shardmap.ShardID, key []byte) *machine.Intent {
 	lock, owner := s.replica.Cache.LockOn(shard, key, s.applied), string(keyname.Owner(key))
-	if lock == nil {
+	// An older mark may have ended since the view was taken. The view then lacks its write.
+	if lock == nil || (lock.IsShared && s.replica.Cache.MarksEndedAt() > s.applied) {
 		return s.foundLocks[owner]
 	}
 	if s.foundLocks == nil {

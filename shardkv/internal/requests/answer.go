@@ -47,6 +47,10 @@ func EncodeAnswer(a *machine.Answer, id uint64) *flotillav1.Response {
 	r.ResultBytes = a.ResultBytes
 	r.Undone = a.Undone
 	r.DecidedAt = a.DecidedAt
+	if a.Order != 0 {
+		// The participant that asks must wait for the home's Resolve, which has its turn.
+		r.Verdict = flotillav1.Txn_UNDECIDED
+	}
 	for i := range a.Failures {
 		f := &a.Failures[i]
 		r.Failures = append(r.Failures, &flotillav1.OpFailure{Otherwise: f.InOtherwise, Index: uint32(f.Index), Result: new(flotillav1.Result)})

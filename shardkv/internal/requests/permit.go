@@ -31,7 +31,7 @@ const readWrite = catalog.Read | catalog.Write
 func Permit(u *access.User, q *flotillav1.Request) *access.Refusal {
 	t := q.Txn
 	switch {
-	case len(q.Programs) > 0, t.GetRuns(), t.GetStep() == flotillav1.Txn_ASK, t.GetStep() == flotillav1.Txn_RESOLVE && t.Verdict != flotillav1.Txn_ABORTED:
+	case len(q.Programs) > 0, t.GetRuns(), t.GetShared(), t.GetStep() == flotillav1.Txn_ASK, t.GetStep() == flotillav1.Txn_RESOLVE && t.Verdict != flotillav1.Txn_ABORTED:
 		return access.RefuseNodeOnly(u.Name, "this step of a transaction")
 	case t.GetTicket() != 0, t.GetStep() == flotillav1.Txn_LIFT:
 		return access.RefuseNodeOnly(u.Name, "a fence")

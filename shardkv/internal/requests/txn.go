@@ -8,6 +8,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
@@ -35,6 +36,7 @@ type TxnStep struct {
 	Members int
 	// LiftsFences is true if the step only ends the fences of Ticket.
 	LiftsFences bool
+	isShared    bool
 }
 
 // graceMax limits TxnStep.Grace, and so the extra time for which a failed client can keep keys locked.
@@ -81,7 +83,7 @@ func (t *TxnStep) SetMoment(moment int64) {
 
 // Level is the feature level that the step needs.
 func (t *TxnStep) Level() uint32 {
-	if d, isDecide := t.Command.(*machine.Decide); isDecide && (d.OpsFail || d.OtherwiseFails) {
+	if d, isDecide := t.Command.(*machine.Decide); t.isShared || (isDecide && (d.OpsFail || d.OtherwiseFails)) {
 		return protocol.Level9
 	}
 	var level uint32
@@ -108,13 +110,13 @@ func decodeTxn(q *flotillav1.Request, r Request, sharding shardmap.Sharding) (Re
 		return Request{}, fmt.Errorf("a step of a transaction must have its operations and compares in its parts, and must not ask for an outcome")
 	}
 	t := q.Txn
-	c := txnChecker{checker: checker{sharding: sharding}, requestShard: r.Shard}
-	step := &TxnStep{WaitsForLocks: t.Wait, WantsResults: t.Results, RunsPrograms: t.Runs, Ticket: t.Ticket,
+	c := txnChecker{checker: checker{sharding: sharding}, requestShard: r.Shard, mayBeEmpty: t.Shared && t.Step == flotillav1.Txn_DECIDE}
+	step := &TxnStep{WaitsForLocks: t.Wait, WantsResults: t.Results, RunsPrograms: t.Runs, Ticket: t.Ticket, isShared: t.Shared,
 		Grace: min(time.Duration(t.PatienceMs)*time.Millisecond, graceMax)}
 	switch t.Step {
 	case flotillav1.Txn_PREPARE:
 		p := &machine.Prepare{Shard: r.Shard, Session: c.session(q.Session), Home: c.number("home", t.Home), Moment: q.Moment}
-		p.WantsResults = t.Results
+		p.WantsResults, p.IsShared = t.Results && !t.Shared, t.Shared
 		step.Command = p
 		step.OtherKeys = slices.Clone(t.OtherKeys[:min(len(t.OtherKeys), limits.OtherKeysMax)])
 		step.TakesOffer = t.TakesOffer
@@ -126,7 +128,7 @@ func decodeTxn(q *flotillav1.Request, r Request, sharding shardmap.Sharding) (Re
 	case flotillav1.Txn_DECIDE:
 		step.Command = &machine.Decide{Shard: r.Shard, Session: c.session(q.Session), Moment: q.Moment,
 			Verdict: c.verdict(t.Verdict, flotillav1.Txn_COMPARED), OpsFail: t.OpsFail, OtherwiseFails: t.OtherwiseFails,
-			Participants: c.participants(t.Participants), Parts: c.parts(t.Parts), Programs: c.programs(t.Parts)}
+			Participants: c.participants(t.Participants), Groups: c.groups(t), Parts: c.parts(t.Parts), Programs: c.programs(t.Parts)}
 		// Each member has an operation at the home. The limit keeps a client from inflating the metric.
 		for _, p := range t.Parts {
 			step.Members += len(p.GetOps())
@@ -134,7 +136,7 @@ func decodeTxn(q *flotillav1.Request, r Request, sharding shardmap.Sharding) (Re
 		step.Members = int(min(uint32(step.Members), t.Members))
 	case flotillav1.Txn_RESOLVE:
 		step.Command = &machine.Resolve{Number: c.numberInRequestShard("participant", t.Participant), Moment: q.Moment, Verdict: c.verdict(t.Verdict, flotillav1.Txn_ABORTED),
-			DecidedAt: t.DecidedAt}
+			DecidedAt: t.DecidedAt, HasTurn: t.Shared, After: wireform.DecodeNumber(t.After)}
 	case flotillav1.Txn_ASK:
 		step.Command = &machine.AskVerdict{Home: c.numberInRequestShard("home", t.Home), Moment: q.Moment}
 	case flotillav1.Txn_READ:
@@ -157,6 +159,8 @@ type txnChecker struct {
 	checker
 	// requestShard is the shard that the request is addressed to. It must be the highest shard of the parts.
 	requestShard shardmap.ShardID
+	// mayBeEmpty is true if a part needs no keys.
+	mayBeEmpty bool
 }
 
 func (c *txnChecker) session(s *flotillav1.Session) machine.Session {
@@ -200,6 +204,20 @@ func (c *txnChecker) participants(encoded []*flotillav1.TxnNumber) []machine.Txn
 	return numbers
 }
 
+// groups returns the groups of the participants if a Decide is shared.
+func (c *txnChecker) groups(t *flotillav1.Txn) (groups []raft.GroupID) {
+	if !t.Shared {
+		return nil
+	}
+	if len(t.Groups) != len(t.Participants) || len(t.Groups) == 0 {
+		c.fail("a shared transaction has %d participants, and %d groups", len(t.Participants), len(t.Groups))
+	}
+	for _, group := range t.Groups {
+		groups = append(groups, raft.GroupID(group))
+	}
+	return groups
+}
+
 func (c *txnChecker) verdict(v, lowest flotillav1.Txn_Verdict) machine.Verdict {
 	if v < lowest || v > flotillav1.Txn_NOT_COMPARED {
 		c.fail("a step with verdict %d: this release does not know it here", v)
@@ -215,7 +233,7 @@ func (c *txnChecker) parts(encoded []*flotillav1.TxnPart) []machine.TxnPart {
 	parts := make([]machine.TxnPart, len(encoded))
 	for i, w := range encoded {
 		c.shard = shardmap.ShardID(w.GetShard())
-		if len(w.GetOps())+len(w.GetOtherwise())+len(w.GetCompares())+len(w.GetPrograms()) == 0 {
+		if len(w.GetOps())+len(w.GetOtherwise())+len(w.GetCompares())+len(w.GetPrograms()) == 0 && !c.mayBeEmpty {
 			c.fail("the transaction does nothing in shard %d, which it names", w.GetShard())
 		}
 		parts[i] = machine.TxnPart{Shard: c.shard, Compares: c.compares(w.GetCompares()), Ops: c.keyOps(w.GetOps()), Otherwise: c.keyOps(w.GetOtherwise())}

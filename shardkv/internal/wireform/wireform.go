@@ -9,6 +9,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
@@ -26,9 +27,12 @@ func DecodeNumber(w *flotillav1.TxnNumber) machine.TxnNumber {
 // EncodeDecisions encodes the decisions of transactions, which move with a shard.
 func EncodeDecisions(decisions []*machine.Decision) (encoded []*flotillav1.TxnDecision) {
 	for _, d := range decisions {
-		w := &flotillav1.TxnDecision{Home: EncodeNumber(d.Home), Verdict: flotillav1.Txn_Verdict(d.Verdict)}
+		w := &flotillav1.TxnDecision{Home: EncodeNumber(d.Home), Verdict: flotillav1.Txn_Verdict(d.Verdict), Order: d.Order}
 		for _, n := range d.Participants {
 			w.Participants = append(w.Participants, EncodeNumber(n))
+		}
+		for _, turn := range d.Turns {
+			w.Groups, w.After = append(w.Groups, uint64(turn.Group)), append(w.After, EncodeNumber(turn.After))
 		}
 		encoded = append(encoded, w)
 	}
@@ -41,6 +45,12 @@ func DecodeDecisions(encoded []*flotillav1.TxnDecision) (decisions []*machine.De
 		d := &machine.Decision{Home: DecodeNumber(w.GetHome()), Verdict: machine.Verdict(w.GetVerdict())}
 		for _, n := range w.GetParticipants() {
 			d.Participants = append(d.Participants, DecodeNumber(n))
+		}
+		if n := len(d.Participants); w.GetOrder() != 0 && len(w.Groups) == n && len(w.After) == n {
+			d.Order = w.Order
+			for i, group := range w.Groups {
+				d.Turns = append(d.Turns, machine.Turn{Group: raft.GroupID(group), After: DecodeNumber(w.After[i])})
+			}
 		}
 		decisions = append(decisions, d)
 	}

@@ -45,6 +45,7 @@ func main() {
 	flag.BoolVar(&o.transactions, "transactions", false, "run small clusters that run mostly transactions")
 	flag.BoolVar(&o.races, "races", false, "run small clusters in which Redis scripts and plain writes use the same keys")
 	flag.BoolVar(&o.reads, "reads", false, "run small clusters in which read-only scripts meet the locks of transactions")
+	flag.BoolVar(&o.shared, "shared", false, "like -views, but most writes on several groups are shared transactions")
 	flag.BoolVar(&o.views, "views", false, "run small clusters in which nodes open views beside transactions")
 	flag.BoolVar(&o.scans, "scans", false, "run clusters that serve merged pages of scans instead of clients")
 	flag.BoolVar(&o.unreadable, "unreadable", false, "let parts of the states become unreadable")
@@ -76,6 +77,7 @@ type options struct {
 	races         bool
 	reads         bool
 	views         bool
+	shared        bool
 	unreadable    bool
 	scans         bool
 	first         uint64
@@ -88,7 +90,7 @@ type options struct {
 
 // simOptions returns the simulation options for a seed.
 func (o *options) simOptions(seed uint64) sim.Options {
-	return sim.Options{Seed: seed, Transactions: o.transactions, Races: o.races, Reads: o.reads, Views: o.views, Unreadable: o.unreadable, Scans: o.scans}
+	return sim.Options{Seed: seed, Transactions: o.transactions, Races: o.races, Reads: o.reads, Views: o.views, Shared: o.shared, Unreadable: o.unreadable, Scans: o.scans}
 }
 
 // replay runs a seed and prints its timeline.
@@ -216,6 +218,9 @@ func (t *tally) add(r sim.Result, seed uint64) {
 		}
 		if t.options.reads {
 			replayCommand += " ONLY=reads"
+		}
+		if t.options.shared {
+			replayCommand += " ONLY=shared"
 		}
 		if t.options.views {
 			replayCommand += " ONLY=views"
