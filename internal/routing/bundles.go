@@ -62,15 +62,15 @@ func newBundler(r *Router) bundler {
 }
 
 // mayJoinBundle reports whether a transaction can share its steps with others, and still get its own results.
-func (c *Call) mayJoinBundle() bool {
+func (c *Call) mayJoinBundle(routes *routes) bool {
 	q := c.Request
-	onlyOps := len(q.GetCompares())+len(q.GetOtherwise())+len(q.GetPrograms()) == 0 && q.GetTicket() == 0 && !q.GetShared()
+	onlyOps := len(q.GetCompares())+len(q.GetOtherwise())+len(q.GetPrograms()) == 0 && q.GetTicket() == 0
 	if !onlyOps || c.Urgent || q.GetTimes() {
 		return false
 	}
 	if c.kind == kindWrite {
 		// Redis commands wait for the offer of a batch, which joins those of all routers.
-		return !q.GetTakesBatchOffer() && !slices.ContainsFunc(q.GetOps(), needsOwnTxn)
+		return c.mayShare(routes) || (!q.GetTakesBatchOffer() && !slices.ContainsFunc(q.GetOps(), needsOwnTxn))
 	}
 	isSnapshot := q.GetConsistency() == flotillav1.Consistency_LINEARIZABLE && !q.GetSkipSnapshot()
 	return isSnapshot && !slices.ContainsFunc(q.GetOps(), func(op *flotillav1.Op) bool { return op.GetGet() == nil })
@@ -92,7 +92,7 @@ func needsOwnTxn(op *flotillav1.Op) bool {
 
 // add offers a transaction to the scheduler, and reports whether it has become a member.
 func (b *bundler) add(now time.Time, c *Call) bool {
-	if len(c.Request.GetOps()) > bundle.MemberOpsMax || !c.mayJoinBundle() {
+	if len(c.Request.GetOps()) > bundle.MemberOpsMax || !c.mayJoinBundle(&b.router.routes) {
 		return false
 	}
 	seat := &c.txn.member.seat
@@ -121,7 +121,11 @@ func (b *bundler) describe(now time.Time, c *Call) *bundle.Candidate {
 			d.Groups = slices.Insert(d.Groups, i, owner)
 		}
 	}
-	if c.txn.method == methodCommit {
+	isSilent := func(id raft.GroupID) bool { return !routes.hasAnswered(now, id) }
+	if d.IsShared = c.mayShare(routes); d.IsShared {
+		d.Results.SkipsAll = !c.needsResultsOf(c.Request.Ops)
+		d.MustGoAlone = d.MustGoAlone || isSilent(routes.owner(sharedHome))
+	} else if c.txn.method == methodCommit {
 		d.IsLockingRead = c.kind == kindRead
 		sharding := routes.sharding()
 		for _, op := range c.Request.GetOps() {
@@ -130,11 +134,8 @@ func (b *bundler) describe(now time.Time, c *Call) *bundle.Candidate {
 		}
 		return d
 	}
-	for _, id := range d.Groups {
-		// A silent group would delay the members that do not need it.
-		g := routes.group(id)
-		d.MustGoAlone = d.MustGoAlone || g == nil || now.Sub(g.answeredAt) > answerAgeMax
-	}
+	// A silent group would delay the members that do not need it.
+	d.MustGoAlone = d.MustGoAlone || slices.ContainsFunc(d.Groups, isSilent)
 	return d
 }
 
@@ -145,7 +146,7 @@ func (b *bundler) send(now time.Time, next *bundle.Bundle[*Call]) {
 	}
 	members := next.Members()
 	first := members[0]
-	q := &flotillav1.Request{Owner: commonOwner(members), SkipVersions: first.Request.GetSkipVersions()}
+	q := &flotillav1.Request{Owner: commonOwner(members), SkipVersions: first.Request.GetSkipVersions(), Shared: next.IsShared()}
 	carrier := &Call{Request: q, Blind: first.Blind, kind: first.kind, internal: true, callProgress: newProgress()}
 	carrier.history.lastCause, carrier.history.detail = first.history.lastCause, first.history.detail
 	for _, c := range members {
@@ -161,7 +162,7 @@ func (b *bundler) send(now time.Time, next *bundle.Bundle[*Call]) {
 	carrier.laneShards, _ = appendTxnShards(nil, q, b.router.routes.sharding())
 	carrier.txn = &transaction{call: carrier, method: first.txn.method, bundle: &bundleState{Bundle: next, size: len(members)}}
 	// A hot key is probably locked.
-	carrier.txn.isSequential = carrier.txn.method == methodCommit
+	carrier.txn.isSequential = carrier.txn.method == methodCommit && !q.Shared
 	b.router.startAttempt(now, carrier.txn)
 }
 
@@ -225,7 +226,8 @@ func (t *transaction) hasMemberInDoubt() bool { return t.bundle != nil && t.bund
 
 // mustDissolve reports whether a transaction is a bundle that must not be repeated after an attempt has failed.
 func (t *transaction) mustDissolve(cause Cause) bool {
-	return t.hasMemberInDoubt() || (t.bundle != nil && flotillav1.Code(cause) == flotillav1.Code_MOVED)
+	// The members of a shared bundle may not need the group that has failed.
+	return t.hasMemberInDoubt() || (t.bundle != nil && (flotillav1.Code(cause) == flotillav1.Code_MOVED || t.avoidsSharedHome))
 }
 
 // hasStrayMember reports whether a transaction is a bundle that takes locks, and whose groups have changed since its members
@@ -307,7 +309,7 @@ func (b *bundler) restart(now time.Time, c *Call, f *Failure) {
 
 // addAfterConflict offers a write again whose first attempt has met a lock. Its key may have become hot meanwhile.
 func (b *bundler) addAfterConflict(now time.Time, c *Call) bool {
-	return c.kind == kindWrite && c.txn.member.dissolvedCount == 0 && b.addAgain(now, c)
+	return c.kind == kindWrite && c.txn.bundle == nil && c.txn.member.dissolvedCount == 0 && b.addAgain(now, c)
 }
 
 // addAgain is like add, for a call that the scheduler may count already.

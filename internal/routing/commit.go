@@ -87,7 +87,7 @@ func (r *Router) haveAnswered(now time.Time, t *transaction, parties []*party) b
 	answered := true
 	attempt := t.attempt
 	for _, p := range parties {
-		if g := r.routes.group(p.group); g != nil && now.Sub(g.answeredAt) <= answerAgeMax {
+		if r.routes.hasAnswered(now, p.group) {
 			continue
 		}
 		answered = false

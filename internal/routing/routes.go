@@ -30,6 +30,8 @@ type routes struct {
 	zone string
 	// changed is true if what a Table shows may have changed since the last call of Router.Take.
 	changed bool
+	// sharedLeft counts the lone transactions that should still be shared.
+	sharedLeft int
 }
 
 // moveHint is where a shard has moved or is about to move, according to the group that
@@ -317,4 +319,15 @@ func (g *groupRoute) setLeader(leader Target, isConfirmed bool) {
 	}
 	g.leader = leader
 	g.isConfirmed = isConfirmed
+}
+
+// hasAnswered reports whether a group has responded to some request within answerAgeMax.
+func (r *routes) hasAnswered(now time.Time, id raft.GroupID) bool {
+	g := r.group(id)
+	return g != nil && now.Sub(g.answeredAt) <= answerAgeMax
+}
+
+func (r *routes) hasMembers(id raft.GroupID) bool {
+	g := r.group(id)
+	return g != nil && len(g.members) > 0
 }

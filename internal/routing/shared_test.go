@@ -9,13 +9,14 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// sharedBench has a group for each shard. The home of shared transactions has just responded.
+// sharedBench has a group for each shard. The home of shared transactions has just responded, and keys are in demand.
 func sharedBench(t *testing.T, level uint32) *bench {
 	b, m := emptyBench(t), wideMap(10)
 	m.Level = level
 	b.do(func() { b.r.MapChanged(b.now, m) })
 	b.warmUp(sharedHome)
 	b.warmUp(3)
+	b.r.routes.sharedLeft = sharedAfterConflict
 	return b
 }
 
@@ -40,6 +41,12 @@ func TestATransactionTakesLocksIfItCannotBeShared(t *testing.T) {
 	for name, begin := range map[string]func() *bench{
 		"below level 9": func() *bench {
 			b := sharedBench(t, protocol.Level8)
+			b.submit(sharedPuts(1, 3))
+			return b
+		},
+		"if no key is in demand": func() *bench {
+			b := sharedBench(t, protocol.Level9)
+			b.r.routes.sharedLeft = 0
 			b.submit(sharedPuts(1, 3))
 			return b
 		},
@@ -72,6 +79,20 @@ func TestATransactionTakesLocksIfItCannotBeShared(t *testing.T) {
 		if prepare := begin().stepToShard(1, flotillav1.Txn_PREPARE).Txn; prepare.Shared || prepare.Home.Shard != 3 {
 			t.Errorf("%s, the Prepare is %v, want an ordinary one", name, prepare)
 		}
+	}
+}
+
+func TestAConflictMakesTransactionsShared(t *testing.T) {
+	b := sharedBench(t, protocol.Level9)
+	b.r.routes.sharedLeft = 0
+	b.submit(sharedPuts(1, 3))
+	b.answer(b.stepToShard(1, flotillav1.Txn_PREPARE), flotillav1.Code_BUSY, keyIsLocked)
+	if retry := b.stepToShard(1, flotillav1.Txn_PREPARE).Txn; !retry.Shared || !retry.Wait {
+		t.Errorf("the second Prepare is %v, want a shared one that waits", retry)
+	}
+	b.submit(sharedPuts(1, 3))
+	if next := b.stepToShard(3, flotillav1.Txn_PREPARE).Txn; !next.Shared || next.Wait {
+		t.Errorf("the Prepare of the next transaction is %v, want a shared one that does not wait", next)
 	}
 }
 

@@ -210,7 +210,7 @@ func (r *Router) findParties(t *transaction) bool {
 	for _, part := range t.parts {
 		owner := r.routes.owner(part.shard())
 		part.group = owner
-		if g := r.routes.group(owner); g == nil || len(g.members) == 0 {
+		if !r.routes.hasMembers(owner) {
 			r.routes.dropHint(part.shard())
 			t.forgetAttempt()
 			return false
@@ -410,6 +410,9 @@ func (r *Router) retryTxn(now time.Time, t *transaction, cause Cause, d detail) 
 	h.lastCause = cause
 	h.detail = d
 	isFirstConflict := cause == CauseLocked && !t.isSequential
+	if cause == CauseLocked && c.Request.GetShared() {
+		r.routes.sharedLeft = sharedAfterConflict
+	}
 	t.isSequential = t.isSequential || rule.busy
 	t.mustProbe = !rule.busy && !isExpired && rule.next != actionFollowMove
 	t.avoidsSharedHome = t.avoidsSharedHome || (t.isShared && t.mustProbe)

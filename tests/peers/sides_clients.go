@@ -45,6 +45,8 @@ type clients struct {
 	depth int
 	// keysEach is the number of keys in an MGET or MSET of a plainClient. If it is 0, the commands are GET and SET.
 	keysEach int
+	// commonKeys is how many of those keys are the same in all commands.
+	commonKeys int
 	// script is what a plainClient evaluates for a random key, instead of any other command.
 	script string
 	// makesTransfers is true if a plainClient sends WATCH, MGET and MULTI instead.

@@ -131,6 +131,9 @@ func transactionRows() []sideRow {
 		goRow("shared-keys", "Txn on two shared keys", "shared", 1, callers),
 		row("watch", "transfers with WATCH, MGET and MULTI", clients{kind: plainClient, count: callers, depth: 1, makesTransfers: true}, onlyWrites),
 		redisRow("mset2", onlyWrites, 2, callers, 1),
+		redisRow("mset10-lone", onlyWrites, 10, 1, 1),
+		redisRow("mset16", onlyWrites, 16, callers, 1),
+		row("mset16-common", "MSET of 16 keys, of which all share four", clients{kind: plainClient, count: callers, depth: 1, keysEach: 16, commonKeys: 4}, onlyWrites),
 		redisRow("mset10-pipelines", onlyWrites, 10, callers, pipelineDepth),
 	}
 }

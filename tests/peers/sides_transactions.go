@@ -30,8 +30,11 @@ func (c clients) multiKeySender(r redis.Cmdable, m mix) sender {
 			if m == onlyWrites {
 				args[0] = "MSET"
 			}
-			for range c.keysEach {
-				args = append(args, keyName(rand.IntN(transactionKeys.count)))
+			for i := range c.keysEach {
+				if i >= c.commonKeys {
+					i = rand.IntN(transactionKeys.count)
+				}
+				args = append(args, keyName(i))
 				if m == onlyWrites {
 					args = append(args, values.next())
 				}

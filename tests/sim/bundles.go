@@ -53,9 +53,12 @@ func (c *client) burstOfTxns() bool {
 		o := w.txnBuilder.newTxn()
 		o.inLane = w.chance(w.profile.lanePercent / 2)
 		o.inBurst = true
-		if reads {
+		switch {
+		case reads:
 			w.txnBuilder.readTogether(o)
-		} else {
+		case w.options.Shared:
+			w.txnBuilder.fillShared(o, int(w.now/time.Second))
+		default:
 			w.txnBuilder.transferFrom(o, 0, w.txnBuilder.between64(1, 9))
 		}
 		c.begin(o)

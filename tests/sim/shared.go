@@ -14,15 +14,15 @@ func onlyShared(w *world) {
 	p.clients, p.keys, p.groups = 4, 3, 3
 	p.opEvery = 2 * time.Millisecond
 	p.makeRoomForBatches()
-	w.txns.percent, w.txns.readPercent = 60, 0
+	w.txns.percent, w.txns.readPercent, w.txns.burstPercent = 60, 0, 40
 	w.txns.decisionDelayMax = time.Duration(w.rng.IntN(3)) * 10 * time.Millisecond
 }
 
 // fillShared makes a transaction a transfer, or a write of all lists or all registers. The last kind is acknowledged before it
 // is resolved.
-func (b *txnBuilder) fillShared(o *op) {
+func (b *txnBuilder) fillShared(o *op, kind int) {
 	o.isShared = true
-	switch b.rng.IntN(3) {
+	switch kind % 3 {
 	case 0:
 		b.transferMoney(o, b.between64(1, 9))
 	case 1:

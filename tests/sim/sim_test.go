@@ -82,8 +82,8 @@ func TestViews(t *testing.T) {
 
 func TestShared(t *testing.T) {
 	total := runSeeds(t, Options{Shared: true}, "make sim ONLY=shared")
-	if total.Turns < 20 || slices.Contains([]int{total.Views, total.Backups, total.Crashes}, 0) {
-		t.Errorf("want many shared transactions that follow each other, and some views, backups and crashes: %+v", total)
+	if total.Turns < 20 || slices.Contains([]int{total.Bundles.Writes, total.Views, total.Backups, total.Crashes}, 0) {
+		t.Errorf("want many shared transactions that follow each other, and some bundles, views, backups and crashes: %+v", total)
 	}
 }
 

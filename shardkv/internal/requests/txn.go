@@ -134,6 +134,9 @@ func decodeTxn(q *flotillav1.Request, r Request, sharding shardmap.Sharding) (Re
 			step.Members += len(p.GetOps())
 		}
 		step.Members = int(min(uint32(step.Members), t.Members))
+		if t.Shared { // Only nodes send that.
+			step.Members = int(t.Members)
+		}
 	case flotillav1.Txn_RESOLVE:
 		step.Command = &machine.Resolve{Number: c.numberInRequestShard("participant", t.Participant), Moment: q.Moment, Verdict: c.verdict(t.Verdict, flotillav1.Txn_ABORTED),
 			DecidedAt: t.DecidedAt, HasTurn: t.Shared, After: wireform.DecodeNumber(t.After)}

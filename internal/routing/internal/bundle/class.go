@@ -18,7 +18,9 @@ type Candidate struct {
 	// Ops is the number of its operations, and Bytes is the size of its request.
 	Ops, Bytes int
 	Deadline   time.Time
-	// LockedKeys is empty for a read that takes no locks. The scheduler may reorder it.
+	// IsShared is true for a write whose locks do not exclude those of other such writes.
+	IsShared bool
+	// LockedKeys is empty for such a write, and for a read that takes no locks. The scheduler may reorder it.
 	LockedKeys []Key
 	// IsLockingRead is true for a read whose keys keep changing. The rules for writes apply to it.
 	IsLockingRead bool
@@ -34,8 +36,8 @@ type Key struct {
 	Hash  uint64
 }
 
-// Results says which versions a write need not return. It may end sooner without them.
-type Results struct{ SkipsPutVersions, SkipsAllVersions bool }
+// Results says which versions a write need not return, or that it needs no results at all. It may end sooner without them.
+type Results struct{ SkipsPutVersions, SkipsAllVersions, SkipsAll bool }
 
 // Limits of sizes. A larger candidate goes alone, and a full bundle is sent at once.
 const (
@@ -50,8 +52,9 @@ const (
 // class is what the members of a bundle have in common: the groups that they use and, for writes, a hot key. A key is hot
 // if several writes in progress use it, so that they would otherwise queue for its lock.
 type class struct {
-	// groups is a hash of their groups. It is 0 for reads that use most groups.
-	groups uint64
+	// groups is a hash of their groups. It is 0 for reads and shared writes that use most groups.
+	groups   uint64
+	isShared bool
 
 	// The other fields are for writes and locking reads.
 	hotKey Key
@@ -76,11 +79,16 @@ func (c *Candidate) mayGain() bool {
 	return len(c.Groups) > 1 && c.weight() <= MemberOpsMax && c.Bytes <= memberBytesMax
 }
 
-func classOfRead(c *Candidate) class {
-	if 2*len(c.Groups) > c.ClusterGroups {
-		return class{}
+// classOfUnqueued returns the class of a read or a shared write, which do not queue for each other. A write that waits for
+// results must not be in doubt because of a group that it does not need.
+func classOfUnqueued(c *Candidate) (result class) {
+	if c.IsShared {
+		result = class{isShared: true, results: c.Results}
 	}
-	return class{groups: hashOf(c.Groups)}
+	if 2*len(c.Groups) <= c.ClusterGroups || (c.IsShared && !c.Results.SkipsAll) {
+		result.groups = hashOf(c.Groups)
+	}
+	return result
 }
 
 // keyUsers counts the writes in progress that use each key.

@@ -13,7 +13,9 @@
 //   - A member waits for keys and groups that only others need. So it leaves if its bundle is unusually slow.
 //   - If a bundle serves less than half of its members, the class makes no bundles for a second.
 //
-// # Writes
+// The same rules apply to shared writes, which do not queue on a key. Those that wait for results need the same groups.
+//
+// # Other writes
 //
 // A participant locks its keys until the transaction is decided, so transactions on one key run one by one. A key becomes
 // hot if several writes in progress use it. Writes form a class if they have the same groups, and the same hot key at a

@@ -95,7 +95,7 @@ func (s *Scheduler[M]) Enter(now time.Time, seat *Seat[M], call M, c *Candidate)
 	if c.takesLocks() {
 		isWorthwhile = s.enterWrite(now, seat, c)
 	} else {
-		isWorthwhile = s.enterRead(now, seat, c)
+		isWorthwhile = s.enterUnqueued(now, seat, c)
 	}
 	mayLeaveEarly := seat.leaveAt.Before(c.Deadline)
 	if !isWorthwhile || c.MustGoAlone || (mayLeaveEarly && c.Deadline.Sub(now) < timeLeftMin) {
@@ -104,9 +104,9 @@ func (s *Scheduler[M]) Enter(now time.Time, seat *Seat[M], call M, c *Candidate)
 	return seat.queue.add(seat)
 }
 
-// enterRead counts a read and sets its time limits. It reports whether its class makes bundles now.
-func (s *Scheduler[M]) enterRead(now time.Time, seat *Seat[M], c *Candidate) bool {
-	q := s.count(seat, classOfRead(c))
+// enterUnqueued counts a read or a shared write, and sets its time limits. It reports whether its class makes bundles now.
+func (s *Scheduler[M]) enterUnqueued(now time.Time, seat *Seat[M], c *Candidate) bool {
+	q := s.count(seat, classOfUnqueued(c))
 	if q.calls >= s.CallsMin && (q.ops >= busyOps || s.IsEager) {
 		q.busyUntil = now.Add(fillTime)
 	}
@@ -257,8 +257,14 @@ func (seat *Seat[M]) Leave(now time.Time) {
 	}
 }
 
-// HasGroups reports whether the members of a bundle that takes locks had exactly the given groups when they joined.
-func (b *Bundle[M]) HasGroups(groups []raft.GroupID) bool { return b.queue.groups == hashOf(groups) }
+// HasGroups reports whether the members of a bundle that takes locks had exactly the given groups when they joined, or
+// did not have to.
+func (b *Bundle[M]) HasGroups(groups []raft.GroupID) bool {
+	return b.queue.groups == 0 || b.queue.groups == hashOf(groups)
+}
+
+// IsShared reports whether the members are shared writes.
+func (b *Bundle[M]) IsShared() bool { return b.queue.isShared }
 
 // Len returns the number of members.
 func (b *Bundle[M]) Len() int { return len(b.seats) }

@@ -339,7 +339,9 @@ func (p *Pipeline) finishStep(firstReady int, out *Output) {
 
 func (p *Pipeline) combineAll(ready []*Request) {
 	for i, r := range ready {
-		ready[i] = p.combine(r)
-		ready[i].inviteBatchOffer()
+		r = p.combine(r)
+		r.inviteBatchOffer()
+		r.Message.Shared = r.isCrossShard() && r.IsWrite && !r.IsRun
+		ready[i] = r
 	}
 }
