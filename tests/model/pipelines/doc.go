@@ -1,4 +1,4 @@
-// Package pipelines has a model of shared transactions, which docs/plan-142.md describes. Its tests go through every order of
+// Package pipelines has a model of shared transactions, which docs/decisions/0098 describes. Its tests go through every order of
 // events. They check that the guarantees hold, and that they fail without any one rule. The model shares no code with the
 // product.
 //

@@ -23,8 +23,8 @@ const (
 type rule string
 
 const (
-	listHasEarlierDecisions rule = "the home sends a group all its unconfirmed decisions, the oldest first"
-	askerWaitsForList       rule = "a participant that learns of a commit by asking waits for that list"
+	resolveWaitsForItsTurn  rule = "a group resolves its transactions in the order of the home's log"
+	askerWaitsForItsTurn    rule = "a participant that learns of a commit by asking waits for its turn"
 	orderMovesWithHome      rule = "decisions keep their order when the home moves"
 	bundleHasOneOrder       rule = "the runs of a bundle have the same order in all groups"
 	markWaitsForLock        rule = "a locked key gets no mark"
@@ -116,8 +116,8 @@ func TestEachRuleIsNeeded(t *testing.T) {
 		model
 		want guarantee
 	}{
-		{model{broken: listHasEarlierDecisions, requests: two}, results},
-		{model{broken: askerWaitsForList, requests: two}, results},
+		{model{broken: resolveWaitsForItsTurn, requests: two}, results},
+		{model{broken: askerWaitsForItsTurn, requests: two}, results},
 		{model{broken: orderMovesWithHome, requests: two, moves: true}, results},
 		{model{broken: bundleHasOneOrder, requests: []request{"Sxy+yx"}}, results},
 		{model{broken: markWaitsForLock, requests: []request{"Sxy", "Txy"}}, results},

@@ -100,7 +100,7 @@ func (m model) sharedSteps(s *state, i int, step stepper) {
 		isPrepared = isPrepared && (isHeld || !m.requests[i].uses(key))
 		step(isHeld && (a.phase == aborting || a.phase == abandoned), fmt.Sprint("releases ", key), func(s *state) { s.keys[key].intents[i] = intent{} })
 		step(isHeld && a.phase == decided, fmt.Sprint("is sent to ", key), func(s *state) { m.sendDecisions(s, i, key) })
-		step(isHeld && a.phase == decided && m.broken == askerWaitsForList, "is asked for", func(s *state) { m.resolve(s, i, key) })
+		step(isHeld && a.phase == decided && m.broken == askerWaitsForItsTurn, "is asked for", func(s *state) { m.resolve(s, i, key) })
 	}
 	hasMarks := s.keys[x].intents[i].isHeld || s.keys[y].intents[i].isHeld
 	step(a.phase == aborting && !hasMarks, "starts again", func(s *state) { s.actors[i].phase, s.actors[i].isOrdered = running, true })
@@ -155,10 +155,10 @@ func (m model) run(i, key int, v value, isReversed bool) value {
 	return v
 }
 
-// sendDecisions delivers a list that ends with one decision. It has all earlier ones that the group has not confirmed.
+// sendDecisions delivers a decision. The group takes it only after all earlier ones.
 func (m model) sendDecisions(s *state, last, key int) {
 	for _, n := range s.decisions[:slices.Index(s.decisions[:], uint8(last+1))+1] {
-		if i := int(n - 1); s.keys[key].intents[i].isHeld && (i == last || m.broken != listHasEarlierDecisions) {
+		if i := int(n - 1); s.keys[key].intents[i].isHeld && (i == last || m.broken != resolveWaitsForItsTurn) {
 			m.resolve(s, i, key)
 		}
 	}
