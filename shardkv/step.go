@@ -44,6 +44,9 @@ func (g *group) stepAt(now leader.Now, in leader.Input) {
 // onCommit tells the leader what a commit has changed. The state machine calls it, so it
 // must not call the host.
 func (g *group) onCommit(changes *machine.TxnChanges) {
+	if changes.Reloaded {
+		changes.MarksEndedAt, _ = g.replica.Index() // After an error, no view can be read either.
+	}
 	if changes.MarksEndedAt != 0 { // This must come before the lock table forgets the marks.
 		g.marksEndedAt.Store(uint64(changes.MarksEndedAt))
 	}

@@ -16,7 +16,8 @@ import (
 // If a write ends with an unknown outcome, it may still take effect. So before the next call starts, the lane closes the
 // write's sequence number: it sends an Outcome request, after which the write can no longer be applied. For a transaction,
 // only the shards of its home (the group that decides it) wait for this. In other shards, the order is kept only for the
-// keys that the transaction has locked.
+// keys that the transaction has locked. The marks of a shared transaction would let the next one pass, so the lane's
+// transactions take ordinary locks until that number is closed.
 type Lane struct {
 	// Serial is true if the caller orders its calls itself, by submitting each only after those it depends on have
 	// ended. The lane then only closes numbers, and a call is queued only while a number has to be closed.
@@ -47,6 +48,9 @@ const spareQueuesMax = 4096
 // until it ends. All queues have the same order, so calls cannot deadlock.
 func (r *Router) enterLane(now time.Time, c *Call) {
 	l := c.Lane
+	if c.Request.GetShared() {
+		l.closeShared(now, r)
+	}
 	if l.Serial && !slices.ContainsFunc(c.laneShards, l.hasQueue) {
 		c.unqueued = true
 		r.start(now, c)
@@ -125,6 +129,9 @@ func (r *Router) leaveLane(now time.Time, c *Call, f *Failure) {
 	if c.laneShards == nil {
 		c.findLaneShards()
 	}
+	if isOutcomeUnknown && c.txn != nil && carrier.txn.isShared {
+		r.queue(c.Lane, sharedHome).addUnresolved(&c.number)
+	}
 	for _, shard := range c.laneShards {
 		if !c.unqueued {
 			q := c.Lane.queues[shard]
@@ -138,11 +145,26 @@ func (r *Router) leaveLane(now time.Time, c *Call, f *Failure) {
 				q.unresolved = slices.Delete(q.unresolved, 0, 1)
 			}
 		}
-		if isOutcomeUnknown && (c.txn == nil || carrier.txn.mayBeOvertaken(shard)) {
+		if isOutcomeUnknown && (c.txn == nil || carrier.txn.isAtHome(shard)) {
 			r.queue(c.Lane, shard).addUnresolved(&c.number)
 		}
 	}
 	r.startNextInAllQueues(now, c)
+}
+
+// mayShare reports whether all shared transactions of a lane are decided or closed. l may be nil.
+func (l *Lane) mayShare() bool {
+	return l == nil || !l.hasQueue(sharedHome) || len(l.queues[sharedHome].unresolved) == 0
+}
+
+// closeShared begins to close a number that keeps the lane from sharing. No call waits for that.
+func (l *Lane) closeShared(now time.Time, r *Router) {
+	if !l.mayShare() && l.queues[sharedHome].running == nil {
+		q := l.queues[sharedHome]
+		q.running = newCloseCall(now, l, sharedHome, *q.unresolved[0])
+		r.timers.set(q.running, q.running.Deadline)
+		r.start(now, q.running)
+	}
 }
 
 // addUnresolved adds a number to q.unresolved. It ignores duplicates, because the calls in a frame share a number.

@@ -36,7 +36,7 @@ func (t *transaction) addSharedHome(now time.Time, routes *routes) {
 func (c *Call) mayShare(routes *routes) bool {
 	q := c.Request
 	onlyOps := len(q.GetCompares())+len(q.GetOtherwise())+len(q.GetPrograms()) == 0 && q.GetTicket() == 0
-	return q.GetShared() && onlyOps && routes.current.Level >= protocol.Level9 && !slices.ContainsFunc(q.GetOps(), needsLock)
+	return q.GetShared() && onlyOps && c.Lane.mayShare() && routes.current.Level >= protocol.Level9 && !slices.ContainsFunc(q.GetOps(), needsLock)
 }
 
 // needsLock is false for the writes that return no value, and whose success does not matter or depends on no other write.

@@ -62,6 +62,16 @@ func TestATransactionTakesLocksIfItCannotBeShared(t *testing.T) {
 			b.submit(sharedPuts(1, 3))
 			return b
 		},
+		"if the home is busy": func() *bench {
+			b := sharedBench(t, protocol.Level9)
+			b.submit(sharedPuts(1, 3))
+			b.answer(b.acceptPrepares(1, 3, sharedHome), flotillav1.Code_BUSY)
+			for _, shard := range []shardmap.ShardID{1, 3} {
+				b.answer(b.stepToShard(shard, flotillav1.Txn_RESOLVE), flotillav1.Code_OK)
+			}
+			b.advanceTime()
+			return b
+		},
 		"if the home has no majority": func() *bench {
 			b := sharedBench(t, protocol.Level9)
 			b.submit(sharedPuts(1, 3))
@@ -96,19 +106,25 @@ func TestAConflictMakesTransactionsShared(t *testing.T) {
 	}
 }
 
-// TestAnUnknownSharedTransactionIsClosedForAllShards has a Decide that may still arrive. Marks would not keep the lane's next
-// shared transaction behind it.
-func TestAnUnknownSharedTransactionIsClosedForAllShards(t *testing.T) {
-	for _, next := range []shardmap.ShardID{1, 3} {
-		b, lane := sharedBench(t, protocol.Level9), new(Lane)
-		c := b.submitIn(lane, sharedPuts(1, 3))
-		b.acceptPrepares(1, 3, sharedHome)
-		b.do(func() { b.r.Cancel(b.now, c, ReasonDeadline) })
-		b.expectFailure(ReasonDeadline, true /* mayHaveEffect */)
-		b.submitIn(lane, put(next))
-		if q := b.stepToShard(sharedHome, noStep); q.Outcome == nil {
-			t.Fatalf("sent %v to the home, want an Outcome request", q)
-		}
-		b.expectQuiet()
+// TestALaneTakesLocksAfterAnUnknownSharedTransaction has a Decide that may still arrive, at a home that may be down.
+func TestALaneTakesLocksAfterAnUnknownSharedTransaction(t *testing.T) {
+	b, lane := sharedBench(t, protocol.Level9), new(Lane)
+	c := b.submitIn(lane, sharedPuts(1, 3))
+	b.acceptPrepares(1, 3, sharedHome)
+	b.do(func() { b.r.Cancel(b.now, c, ReasonDeadline) })
+	b.expectFailure(ReasonDeadline, true /* mayHaveEffect */)
+
+	b.submitIn(lane, sharedPuts(1, 3))
+	decide := b.acceptPrepares(1, 3)
+	if decide.Txn.Shared {
+		t.Fatal("the next transaction is shared, so it could be decided first")
+	}
+	b.answer(decide, flotillav1.Code_OK, committedBy(1))
+	b.expectSuccess()
+
+	b.answer(b.stepToShard(sharedHome, noStep), flotillav1.Code_OK)
+	b.submitIn(lane, sharedPuts(1, 3))
+	if !b.acceptPrepares(1, 3, sharedHome).Txn.Shared {
+		t.Error("the lane does not share again after the home has closed the number")
 	}
 }

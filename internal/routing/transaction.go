@@ -99,14 +99,13 @@ func (p *party) leadShard() shardmap.ShardID { return p.parts[len(p.parts)-1].sh
 
 func (t *transaction) home() *party { return t.parties[len(t.parties)-1] }
 
-// mayBeOvertaken reports whether a later write of one of the transaction's shards could take effect before a late Decide of
-// the last attempt. Only locks prevent that. The home has none, and marks let other shared transactions pass.
-func (t *transaction) mayBeOvertaken(shard shardmap.ShardID) bool {
+// isAtHome reports whether one of the transaction's shards belonged to the home group in the last attempt, and so had no locks.
+func (t *transaction) isAtHome(shard shardmap.ShardID) bool {
 	groupOf := func(shard shardmap.ShardID) raft.GroupID {
 		i, _ := slices.BinarySearch(t.call.laneShards, shard)
 		return t.parts[i].group
 	}
-	return t.isShared || groupOf(shard) == groupOf(t.call.number.shard)
+	return !t.isShared && groupOf(shard) == groupOf(t.call.number.shard)
 }
 
 func (t *transaction) participants() []*party { return t.parties[:len(t.parties)-1] }
@@ -306,6 +305,9 @@ func (c *Call) endsStep(cause Cause) bool {
 			// The Decide may wait for a key that only this member needs.
 			return true
 		}
+		if c.party.txn.isShared && c.party == c.party.txn.home() && !c.party.txn.decided {
+			return c.kind == kindWrite // Ordinary locks need no such home.
+		}
 		// The group may be busy with transactions that wait for locks of this one.
 		return c.isPrepare() && (!c.Request.Txn.Wait || c.party.txn.offeredHome != 0 || c.party.txn.hasBatchOffer)
 	case flotillav1.Code(cause) == flotillav1.Code_MOVED:
@@ -367,6 +369,7 @@ func (r *Router) handleStepFailure(now time.Time, c *Call, f *Failure) {
 	t := c.party.txn
 	if c.Request.GetTxn().GetStep() == flotillav1.Txn_DECIDE {
 		t.inDoubt = t.inDoubt || f.Possible
+		t.avoidsSharedHome = t.avoidsSharedHome || (t.isShared && flotillav1.Code(f.Last) == flotillav1.Code_BUSY)
 	} else {
 		c.party.mayBePrepared = c.party.mayBePrepared || f.Possible
 	}

@@ -35,6 +35,18 @@ func sharedMutants() []*mutant {
 			killers: by(server, "TestAParticipantCannotAskForItsTurn"),
 		},
 		{
+			name:    "former-home-gives-a-turn",
+			breaks:  "a decision that only collects results answers no participant",
+			changes: in("shardkv/internal/leader/txn.go", "d != nil && !d.isForgotten {", "d != nil {"),
+			killers: by(server, "TestAFormerHomeResolvesNothingOutOfTurn"),
+		},
+		{
+			name:    "early-resolve-is-refused",
+			breaks:  "a Resolve waits for its turn at the participant",
+			changes: in("shardkv/internal/leader/txn.go", "previous != nil && r != nil &&", "previous != nil && false &&"),
+			killers: by(server, "TestEarlyResolvesWaitForTheirTurn"),
+		},
+		{
 			name:    "read-passes-an-older-mark",
 			breaks:  "a read looks at the oldest mark of a key",
 			changes: in("shardkv/internal/leader/reads.go", "oldest, viewIndex = txn.intent, txn.intent.PrepareIndex", "oldest = txn.intent"),
@@ -54,9 +66,9 @@ func sharedMutants() []*mutant {
 		},
 		{
 			name:    "unknown-shared-transaction-overtaken",
-			breaks:  "a lane closes an unknown shared transaction before it uses any of its shards",
-			changes: in("internal/routing/transaction.go", "return t.isShared || groupOf", "return groupOf"),
-			killers: by("./internal/routing", "TestAnUnknownSharedTransactionIsClosedForAllShards"),
+			breaks:  "a lane takes ordinary locks until an unknown shared transaction is closed",
+			changes: in("internal/routing/shared.go", " && c.Lane.mayShare()", ""),
+			killers: by("./internal/routing", "TestALaneTakesLocksAfterAnUnknownSharedTransaction"),
 		},
 	}
 }

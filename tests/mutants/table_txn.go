@@ -248,7 +248,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "unknown-transaction-overtaken",
 			breaks:  "a transaction with an unknown outcome cannot take effect after the next call in any shard of its home group",
-			changes: in("internal/routing/lane.go", "(c.txn == nil || carrier.txn.mayBeOvertaken(shard)) {", "shard == c.laneShards[0] {"),
+			changes: in("internal/routing/lane.go", "(c.txn == nil || carrier.txn.isAtHome(shard)) {", "shard == c.laneShards[0] {"),
 			killers: by(routing, "TestAnUnknownTransactionIsClosedBeforeTheNextCall"),
 		},
 		{

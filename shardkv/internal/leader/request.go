@@ -138,6 +138,8 @@ type TxnOptions struct {
 	// OtherKeys has hashes of the keys that the transaction of a Prepare uses in other groups.
 	OtherKeys []uint32
 
+	// resolve is the command of a Resolve that waits for its turn.
+	resolve *machine.Resolve
 	// home and participants are copied from a Decide command.
 	home         machine.TxnNumber
 	participants []machine.TxnNumber

@@ -76,8 +76,8 @@ func (g *Group) transact(r *Request, command machine.Command) {
 	case *machine.Resolve:
 		g.resolve(c, r)
 	case *machine.AskVerdict:
-		if d := g.decisions.byHome[c.Home]; d != nil {
-			// A decision never changes, so it can be returned without a log entry.
+		if d := g.decisions.byHome[c.Home]; d != nil && !d.isForgotten {
+			// A decision never changes, so it can be returned without a log entry. One that only collects results lacks its order.
 			a := d.Answer()
 			a.Moment = g.replica.Moment()
 			g.answer(Answer{Request: r, Result: a})
@@ -183,12 +183,28 @@ type resolution struct {
 	request *Request
 }
 
+// awaitedBy returns the shared transaction whose release must be proposed before a Resolve, or nil. A commit without a turn
+// only fetches results, so it waits for its own transaction.
+func (t *transactions) awaitedBy(c *machine.Resolve) *openTxn {
+	number := c.After
+	if !c.HasTurn && c.Verdict != machine.VerdictAborted {
+		number = c.Number
+	}
+	if txn := t.byNumber[number]; txn != nil && txn.IsMark && txn.intent != nil && !txn.IsReleasing() {
+		return txn
+	}
+	return nil
+}
+
 // resolve proposes the home group's decision. Requests that wait for the transaction's keys are proposed right after
 // it, without waiting for its commit.
 func (g *Group) resolve(c *machine.Resolve, r *Request) {
-	if previous := g.txns.byNumber[c.After]; c.HasTurn && previous != nil && previous.intent != nil && !previous.IsReleasing() {
-		// The state machine would refuse the entry.
-		g.fail(r, refusal(Busy, "an earlier shared transaction has to be resolved first"))
+	if previous := g.txns.awaitedBy(c); previous != nil && r != nil && g.now.IsLeader {
+		// After a refusal, each later Resolve would find its own predecessor in a backoff, for as long as the load lasts.
+		r.Txn.resolve = c
+		r.waiter = newWaiter(r, locks.Decide)
+		r.waiter.AwaitedHolder = &previous.holder
+		g.enter(r)
 		return
 	}
 	if r != nil {

@@ -194,6 +194,8 @@ func (g *Group) runAdmitted(r *Request) {
 			g.requestTicks(TickRegularly)
 		}
 		g.schedule(r)
+	case r.Txn != nil && r.Txn.resolve != nil:
+		g.resolve(r.Txn.resolve, r)
 	case r.Kind == Read || r.Kind == Drain:
 		g.proceed(r)
 	default:
