@@ -14,7 +14,7 @@ import (
 const (
 	seatPrefix = "seat/"
 	// seatEvery is the longest interval between two attempts.
-	seatEvery = 60 * time.Millisecond
+	seatEvery = 150 * time.Millisecond
 )
 
 // seat has the keys that may exist.

@@ -73,7 +73,7 @@ func TestViews(t *testing.T) {
 		t.Errorf("want many views, and some checked reads, seats, moves and crashes: %+v", total)
 	}
 	// In these runs, a spare applies entries from both sides of a cut at once.
-	for _, seed := range []uint64{40, 82, 84} {
+	for _, seed := range []uint64{25, 78, 122} {
 		if r := Run(Options{Seed: seed, Views: true}); r.Violation != nil {
 			t.Errorf("seed %d: violation: %v\nreplay: make sim ONLY=views SEED=%d", seed, r.Violation, seed)
 		}

@@ -23,7 +23,7 @@ import (
 // checked reads of the same keys, which enter it as ordinary transactions.
 
 // viewEvery is the longest interval between two openings.
-const viewEvery = 150 * time.Millisecond
+const viewEvery = 50 * time.Millisecond
 
 // onlyViews adjusts the profile for Options.Views. Late decisions leave intents at the cuts.
 func onlyViews(w *world) {
@@ -69,7 +69,7 @@ func hasViews(n *node) bool {
 
 func newViewer(n *node) *viewer {
 	w, m := n.w, n.control.shardMap
-	o := snapshot.Options{ID: w.rng.Uint64() | 1, Map: m, TimeLeft: time.Minute, PrefersSpare: func(_, _ raft.NodeID) bool { return false }}
+	o := snapshot.Options{ID: w.rng.Uint64() | 1, Map: m, TimeLeft: 2 * time.Second, PrefersSpare: func(_, _ raft.NodeID) bool { return false }}
 	o.Members = func(id raft.GroupID) (nodes []raft.NodeID) {
 		g, _ := m.Group(id)
 		for _, i := range w.rng.Perm(len(g.Members)) {
@@ -127,6 +127,7 @@ func (v *viewer) open() {
 		if slices.Contains(responses, nil) {
 			v.release()
 			v.options.ID, v.options.Earlier = v.node.w.rng.Uint64()|1, v.opening
+			v.options.TimeLeft = v.options.TimeLeft * 2 / 3
 			v.opening = snapshot.Open(v.options)
 		}
 		v.open()
