@@ -33,7 +33,7 @@ func TestViews(t *testing.T) {
 			switch err := w.keepView(end); {
 			case err == nil:
 				lasting.Add(1)
-			case i == 0 || !errors.Is(err, client.ErrViewLost) && !errors.Is(err, client.ErrBusy):
+			case i == 0, !errors.Is(err, client.ErrViewLost) && !errors.Is(err, client.ErrBusy):
 				t.Errorf("view %d: %v", i, err)
 			}
 		})

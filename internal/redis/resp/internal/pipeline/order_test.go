@@ -183,3 +183,13 @@ func TestDifferentWakeupsDuringAnOutage(t *testing.T) {
 		t.Errorf("%d later commands were submitted without waiting", len(laterRequests))
 	}
 }
+
+func TestWritesOnSeveralShardsMayBeShared(t *testing.T) {
+	for _, isWrite := range []bool{true, false} {
+		p := newTestPipeline(time.Minute)
+		addCrossing(p, isWrite)
+		if got := flush(p)[0].Message.Shared; got != isWrite {
+			t.Errorf("a request that writes: %t asks for a shared transaction: %t", isWrite, got)
+		}
+	}
+}
