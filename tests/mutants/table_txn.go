@@ -206,7 +206,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "home-that-does-not-respond-leaves-locks",
 			breaks:  "a transaction whose home group is down leaves no lock in the other groups",
-			changes: in("internal/routing/commit.go", "now.Sub(g.answeredAt) <= answerAgeMax", "true"),
+			changes: in("internal/routing/routes.go", "now.Sub(g.answeredAt) <= answerAgeMax", "true"),
 			killers: by(routing, "TestAHomeThatWasNotHeardFromIsAskedFirst"),
 		},
 		{
