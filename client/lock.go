@@ -32,6 +32,9 @@ const unlockGrace = time.Second
 // lockPauses is the backoff after a failed request for a lock.
 var lockPauses = backoff.Backoff{First: 10 * time.Millisecond, Max: 250 * time.Millisecond}
 
+// lockFailureAgeMax is how long a failed attempt explains a timeout of Lock. It covers a pause and the beginning of the next attempt.
+const lockFailureAgeMax = time.Second
+
 // LockTTL sets how long others have to wait if the holder dies. The default is 10 s, and the minimum 100 ms.
 //
 // The client renews a lock after a quarter of its TTL. It gives the lock up if four fifths of the TTL pass without a
@@ -112,6 +115,8 @@ func (c *Client) lock(ctx context.Context, spec lockSpec, options []LockOption) 
 	if err == nil {
 		_, err = c.WaitMap(ctx)
 	}
+	var failure error
+	var failedAt time.Time
 	for tries := 0; err == nil; tries++ {
 		var l *Lock
 		l, err = c.acquire(ctx, spec)
@@ -119,24 +124,19 @@ func (c *Client) lock(ctx context.Context, spec lockSpec, options []LockOption) 
 			return l, nil
 		}
 		if ctx.Err() == nil && isTransient(err) {
-			err = c.pauseAfter(ctx, err, tries)
+			failure, failedAt = err, time.Now()
+			err = tick.Sleep(ctx, lockPauses.Jittered(tries, c.options.Rand()))
 		}
+	}
+	if ctx.Err() != nil && errors.Is(failure, errQuarantined) && time.Since(failedAt) < lockFailureAgeMax {
+		// In an outage a request times out and gives the reason. Here each request has failed at once.
+		err = interruptedError(ctx.Err(), failure.Error(), failure)
 	}
 	if unknown, ok := errors.AsType[*UnknownOutcomeError](err); ok {
 		// The caller need not resolve the outcome: if a queue entry was created, it expires.
 		err = unknown.Cause
 	}
 	return nil, fmt.Errorf("lock %q: %w", clip(spec.name), err)
-}
-
-// pauseAfter waits before the next attempt to get a lock. It returns an error if ctx ends first.
-func (c *Client) pauseAfter(ctx context.Context, failure error, tries int) error {
-	err := tick.Sleep(ctx, lockPauses.Jittered(tries, c.options.Rand()))
-	if err != nil && errors.Is(failure, errQuarantined) {
-		// In an outage a request times out and gives the reason. Here each request has failed at once.
-		return interruptedError(err, failure.Error(), failure)
-	}
-	return err
 }
 
 // apply sets the defaults, and then the options.
