@@ -202,7 +202,9 @@ func (m *meter) countTxn(t *requests.TxnStep, shardCount int, kind measure) (ope
 		operations += len(p.Ops)
 	}
 	for i := range t.Reads {
-		m.add(t.Reads[i].Shard, shardCount, kind, t.Reads[i].Query.Ops, 0)
+		if !t.Reads[i].IsCheck { // Its keys were counted when they were fetched.
+			m.add(t.Reads[i].Shard, shardCount, kind, t.Reads[i].Query.Ops, 0)
+		}
 		operations += len(t.Reads[i].Query.Ops)
 	}
 	return operations
