@@ -312,6 +312,9 @@ func (c *checker) addTimeOrder() {
 	for i := range c.txns {
 		client := c.txns[i].Client
 		byClient[client] = append(byClient[client], int32(i))
+		if c.tookEffect[i] {
+			c.graph.add(int32(i-c.txns[i].Behind), edge{to: int32(i), reason: reasonFollows})
+		}
 	}
 	for _, client := range slices.Sorted(maps.Keys(byClient)) {
 		c.addClientTimeOrder(byClient[client])
@@ -387,6 +390,9 @@ func (c *checker) anomaly(cycle []step) *Anomaly {
 // explain says why one transaction comes before another.
 func (c *checker) explain(first, second *Txn, e edge) string {
 	prefix := fmt.Sprintf("%s comes before %s, ", first.Name, second.Name)
+	if e.reason == reasonFollows && first.End >= second.Begin {
+		return prefix + "because it was sent first in their pipeline"
+	}
 	if e.reason == reasonFollows {
 		return prefix + fmt.Sprintf("because it ended at %v and the other began at %v", first.End, second.Begin)
 	}

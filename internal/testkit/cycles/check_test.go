@@ -372,3 +372,14 @@ func TestRealTimeOrderIsRequiredOnlyWithinAClient(t *testing.T) {
 		}
 	}
 }
+
+func TestThePositionInAPipelineCounts(t *testing.T) {
+	txns := parse(t, "T1 0-5: a+1\nT2 0-5: b+2\nT3 1-2: a= b=2\nT4 6-7: a=1")
+	if a := Check(txns); a != nil {
+		t.Errorf("concurrent writes have the anomaly %v", a)
+	}
+	txns[1].Behind = 1
+	if a := Check(txns); a == nil || !strings.Contains(a.Error(), "T1 comes before T2, because it was sent first") {
+		t.Errorf("a write that overtakes another in its pipeline has the anomaly %v", a)
+	}
+}

@@ -18,7 +18,7 @@ const (
 	reasonReads
 	// reasonMisses (rw) means that the first transaction did not read what the second wrote.
 	reasonMisses
-	// reasonFollows means that the first transaction had ended when the second began.
+	// reasonFollows means that the first transaction had ended when the second began, or precedes it in a pipeline.
 	reasonFollows
 )
 

@@ -16,6 +16,8 @@ type Txn struct {
 	// MayReadStale is true if the transaction is allowed to read an outdated state. A write that it missed may then still
 	// precede it.
 	MayReadStale bool
+	// Behind is the distance in the history to a committed transaction that must come first, or 0. That is for pipelines.
+	Behind int
 	// Ops holds the operations in the order in which they ran.
 	Ops []Op
 }
