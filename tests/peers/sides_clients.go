@@ -45,8 +45,12 @@ type clients struct {
 	depth int
 	// keysEach is the number of keys in an MGET or MSET of a plainClient. If it is 0, the commands are GET and SET.
 	keysEach int
-	// commonKeys is how many of those keys are the same in all commands.
+	// commonKeys is how many of those keys are the same in all commands, or else how many keys are the same in all pipelines.
 	commonKeys int
+	// usesHashes is true if the commands are HEXISTS and HSET instead.
+	usesHashes bool
+	// hasTags is true if the keys of each pipeline have a common {tag}.
+	hasTags bool
 	// script is what a plainClient evaluates for a random key, instead of any other command.
 	script string
 	// makesTransfers is true if a plainClient sends WATCH, MGET and MULTI instead.
@@ -123,14 +127,14 @@ func (c clients) connect(ctx context.Context, target *testCluster, m mix) (sende
 			case c.keysEach > 0:
 				senders = append(senders, c.multiKeySender(conn, m))
 			default:
-				senders = append(senders, redisSender(conn, m, c.depth))
+				senders = append(senders, c.redisSender(conn, m))
 			}
 		}
 	case clusterClient:
 		shared := newClusterClient(target.slotAddrs, count)
 		opened = append(opened, shared)
 		for range count {
-			senders = append(senders, redisSender(shared, m, c.depth))
+			senders = append(senders, c.redisSender(shared, m))
 		}
 	case transactorClient:
 		t, err := c.startTransactor(target)
@@ -177,25 +181,38 @@ func goSender(kv *client.Client, m mix) sender {
 	}
 }
 
-func redisSender(r redis.Cmdable, m mix, depth int) sender {
+func (c clients) redisSender(r redis.Cmdable, m mix) sender {
 	values := newValues(sideValueBytes)
-	issue := func(ctx context.Context, to redis.Cmdable) error {
-		key, isWrite := m.next()
-		if isWrite {
+	issue := func(ctx context.Context, to redis.Cmdable, key string, isWrite bool) error {
+		switch {
+		case c.usesHashes && isWrite:
+			return to.HSet(ctx, "hash:"+key, "field", values.next()).Err()
+		case c.usesHashes:
+			return to.HExists(ctx, "hash:"+key, "field").Err()
+		case isWrite:
 			return to.Set(ctx, key, values.next(), 0 /* no expiry */).Err()
 		}
 		return to.Get(ctx, key).Err()
 	}
-	if depth == 1 {
-		return func(ctx context.Context) (int, error) { return 1, issue(ctx, r) }
+	if c.depth == 1 {
+		return func(ctx context.Context) (int, error) {
+			key, isWrite := m.next()
+			return 1, issue(ctx, r, key, isWrite)
+		}
 	}
 	return func(ctx context.Context) (int, error) {
-		pipeline := r.Pipeline()
-		for range depth {
-			issue(ctx, pipeline) // Exec returns the first error of the commands.
+		pipeline, tag := r.Pipeline(), rand.IntN(initialKeysMax/c.depth)
+		for i := range c.depth {
+			key, isWrite := m.next()
+			if c.hasTags {
+				key = fmt.Sprintf("{%d}%d", tag, i)
+			} else if i < c.commonKeys {
+				key = keyName(i)
+			}
+			issue(ctx, pipeline, key, isWrite) // Exec returns the first error of the commands.
 		}
 		_, err := pipeline.Exec(ctx)
-		return depth, err
+		return c.depth, err
 	}
 }
 

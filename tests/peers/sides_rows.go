@@ -60,7 +60,7 @@ var (
 
 // allRows returns the rows in the order of their measurement.
 func allRows() []sideRow {
-	return inRunOrder(slices.Concat(gainRows(), transactionRows(), scaleRows()))
+	return inRunOrder(slices.Concat(gainRows(), orderRows(), transactionRows(), scaleRows()))
 }
 
 // gainRows returns the rows that compare the baseline with the new build.
@@ -89,6 +89,25 @@ func gainRows() []sideRow {
 
 	add("12-go128", "12 nodes", setup{clusters: 1, nodes: 12}, smallGoClients)
 	return rows
+}
+
+// orderRows returns further rows of pipelines, which show the price of their order.
+func orderRows() []sideRow {
+	baseline, current := setup{product: baselineBuild, clusters: 1, nodes: 3}, setup{product: newBuild, clusters: 1, nodes: 3}
+	row := func(name, title string, c clients, m mix) sideRow {
+		c.count, c.depth = cmp.Or(c.count, 64), cmp.Or(c.depth, pipelineDepth)
+		return newRow("order-"+name, title, [2]setup{baseline, current}, c, m)
+	}
+	return []sideRow{
+		row("strings", "strings", clients{kind: plainClient}, tenthOfWrites),
+		row("common", "four common keys", clients{kind: plainClient, commonKeys: 4}, onlyWrites),
+		row("hashes", "hashes", clients{kind: plainClient, usesHashes: true}, onlyReads),
+		row("hashes", "hashes", clients{kind: plainClient, usesHashes: true}, onlyWrites),
+		row("hashes-common", "hashes, four common keys", clients{kind: plainClient, usesHashes: true, commonKeys: 4}, onlyWrites),
+		row("tag", "one tag", clients{kind: plainClient, hasTags: true}, onlyWrites),
+		row("bulk", "a bulk load", clients{kind: plainClient, count: 1, depth: 10_000}, onlyWrites),
+		row("cluster", "strings", clients{kind: clusterClient}, onlyWrites),
+	}
 }
 
 const (
