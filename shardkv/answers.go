@@ -85,11 +85,13 @@ func (g *group) refusal(err error) *flotillav1.Response {
 	}
 	r := &flotillav1.Response{Code: refusalCodes[refusal.Reason], Message: refusal.Text}
 	r.Locked = refusal.Reason == leader.Locked
-	r.OffersBatch = refusal.OffersBatch
 	r.OffersToDecide = refusal.OffersToDecide
 	r.Replayed = refusal.Reason == leader.SendSeparately && refusal.IsNumberClosed
 	if refusal.IsTimeout {
 		r.Refusal = refusals.Detail(refusals.TimedOut)
+	}
+	if refusal.HasConflict {
+		r.Refusal = refusals.Detail(refusals.Changed)
 	}
 	if refusal.Reason == leader.WrongHome {
 		r.Parts = []*flotillav1.TxnAnswer{{Shard: uint64(refusal.Home)}}

@@ -21,11 +21,20 @@ func (invalidRequestError) Code() flotillav1.Code { return flotillav1.Code_INVAL
 func (invalidRequestError) NoSpace() bool         { return false }
 func (invalidRequestError) Quarantined() bool     { return false }
 
-// evalContended runs a script that asks for fences from the start.
-func (b *testServer) evalContended(keys ...string) {
-	q := evalRequest("return redis.call('INCR', KEYS[2])", keys...)
-	q.Ops[0].GetRun().Contended = true
-	b.wantCode(b.do(q), flotillav1.Code_OK)
+// evalContended runs a script whose first commit meets a conflict. The interceptor of the other groups sees what follows.
+func (b *testServer) evalContended(others *otherGroups, keys ...string) {
+	intercept, hasConflicted := others.intercept, false
+	others.intercept = func(q *flotillav1.Request) (*flotillav1.Response, error) {
+		switch {
+		case hasConflicted:
+			return intercept(q)
+		case len(q.Compares) > 0:
+			hasConflicted = true
+			return new(flotillav1.Response), nil
+		}
+		return nil, nil
+	}
+	b.wantCode(b.do(evalRequest("return redis.call('INCR', KEYS[2])", keys...)), flotillav1.Code_OK)
 }
 
 func TestWhichBatchesHaveFences(t *testing.T) {
@@ -61,7 +70,7 @@ func TestWhichBatchesHaveFences(t *testing.T) {
 					}
 					return nil, err
 				}
-				b.evalContended(keyIn(2))
+				b.evalContended(others, keyIn(2))
 				if got := strings.Join(steps, ", "); got != test.want {
 					t.Errorf("the batch sent %q, want %q", got, test.want)
 				}
@@ -90,7 +99,7 @@ func TestASplitFetchTakesItsFencesInOrder(t *testing.T) {
 		for i := range keys {
 			keys[i] = fmt.Sprintf("%d{%s}", i, tags[i%2])
 		}
-		b.evalContended(keys...)
+		b.evalContended(others, keys...)
 		if len(sentAt) != 2 || !sentAt[1].After(sentAt[0]) {
 			t.Errorf("the fetches were sent at %v, want two, one after the other", sentAt)
 		}

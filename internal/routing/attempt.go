@@ -193,6 +193,7 @@ func (c *Call) message(timeout time.Duration, moment int64) *flotillav1.Request 
 	request.GraceMs = q.GetGraceMs()
 	request.TakesWaitChecks = hasRedisCommands(q)
 	request.Spread = q.GetSpread()
+	request.Divisible = q.GetDivisible()
 	request.Further = q.GetFurther()
 	request.Frame = q.GetFrame()
 	request.Owner = q.GetOwner()

@@ -69,8 +69,7 @@ func (c *Call) mayJoinBundle(routes *routes) bool {
 		return false
 	}
 	if c.kind == kindWrite {
-		// Redis commands wait for the offer of a batch, which joins those of all routers.
-		return c.mayShare(routes) || (!q.GetTakesBatchOffer() && !slices.ContainsFunc(q.GetOps(), needsOwnTxn))
+		return c.mayShare(routes) || !slices.ContainsFunc(q.GetOps(), needsOwnTxn)
 	}
 	isSnapshot := q.GetConsistency() == flotillav1.Consistency_LINEARIZABLE && !q.GetSkipSnapshot()
 	return isSnapshot && !slices.ContainsFunc(q.GetOps(), func(op *flotillav1.Op) bool { return op.GetGet() == nil })

@@ -80,7 +80,6 @@ func TestWhichWritesStayOutOfBundles(t *testing.T) {
 		"previous value":  func(q *flotillav1.Request) { q.Ops[0].GetPut().Previous = true },
 		"deleted version": func(q *flotillav1.Request) { q.Ops[0] = deleteOp(&flotillav1.Delete{Version: 1}) },
 		"deleted value":   func(q *flotillav1.Request) { q.Ops[0] = deleteOp(&flotillav1.Delete{Previous: true}) },
-		"Redis command":   func(q *flotillav1.Request) { q.TakesBatchOffer = true },
 	} {
 		q := puts(0, 3)
 		edit(q)

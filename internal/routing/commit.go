@@ -47,7 +47,7 @@ func (r *Router) advance(now time.Time, t *transaction) {
 				return
 			}
 		}
-		if t.isSequential {
+		if p.waits {
 			break
 		}
 	}
@@ -114,7 +114,7 @@ func (r *Router) prepare(now time.Time, p *party) {
 		Step:  flotillav1.Txn_PREPARE,
 		Parts: wireParts(p.parts),
 		Home:  p.txn.home().number.wire(),
-		Wait:  p.txn.isSequential && !p.yields(),
+		Wait:  p.waits && !p.yields(),
 		Runs:  len(p.txn.call.Request.GetPrograms()) > 0,
 
 		PatienceMs: p.txn.graceMs(),

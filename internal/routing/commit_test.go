@@ -177,8 +177,7 @@ func TestPreparesGoOutTogetherUntilOneMeetsALock(t *testing.T) {
 	b.answer(acceptedPrepare, flotillav1.Code_OK, comparesHold)
 	b.answer(refusedPrepare, flotillav1.Code_BUSY, keyIsLocked)
 
-	// The router releases every group that may have prepared. It then prepares them one by one, and lets each wait for
-	// locks.
+	// The router releases every group that may have prepared. The next attempt waits for locks where the conflict was.
 	for _, q := range []*flotillav1.Request{acceptedPrepare, latePrepare} {
 		r := b.stepToShard(shardmap.ShardID(q.Shard), flotillav1.Txn_RESOLVE)
 		if n := r.Txn.Participant; r.Txn.Verdict != flotillav1.Txn_ABORTED || n.Seq != q.Session.Seq || n.ClientId != q.Session.ClientId || n.Shard != q.Shard || r.Session != nil {
@@ -186,13 +185,15 @@ func TestPreparesGoOutTogetherUntilOneMeetsALock(t *testing.T) {
 		}
 		b.answer(r, flotillav1.Code_OK, verdictIs(flotillav1.Txn_ABORTED))
 	}
-	for shard := range shardmap.ShardID(3) {
-		q := b.takeRequest(1)
-		if q.Shard != uint64(shard) || !q.Txn.GetWait() || q.Txn.Home.GetSeq() != 16 {
-			t.Fatalf("sent %v, want a Prepare to shard %d that waits for locks", q, shard)
-		}
-		b.answer(q, flotillav1.Code_OK, comparesHold)
+	lower, waiting := b.stepToShard(0, flotillav1.Txn_PREPARE), b.stepToShard(1, flotillav1.Txn_PREPARE)
+	b.answer(lower, flotillav1.Code_OK, comparesHold)
+	b.expectQuiet() // With locks in a higher group, the wait could be a deadlock.
+	b.answer(waiting, flotillav1.Code_OK, comparesHold)
+	higher := b.takeRequest(1)
+	if lower.Txn.Wait || !waiting.Txn.Wait || higher.Txn.Wait || higher.Txn.Home.GetSeq() != 16 {
+		t.Fatalf("sent %v, %v and %v, want only the second to wait for locks", lower, waiting, higher)
 	}
+	b.answer(higher, flotillav1.Code_OK, comparesHold)
 	decide := b.takeRequest(1)
 	// This response arrives too late to matter.
 	b.answer(latePrepare, flotillav1.Code_OK, comparesHold)

@@ -77,7 +77,7 @@
 //   - Failure.Possible is false if no Decide can have had an effect. Failure.Write is the home's
 //     number, so an Outcome request answers for the whole transaction.
 //   - An attempt ends if a key is locked, a shard has moved or a session has expired. The next one
-//     has new numbers. After a lock conflict it prepares one group at a time and waits for locked keys.
+//     has new numbers. After a lock conflict it waits for locked keys, in one group at a time.
 //   - A participant with a long queue may offer to be the home. A call takes one such offer.
 //   - The call ends before the Resolves if the caller needs no results of participants, or their Prepares have
 //     returned them. A repeated Prepare returns none.
@@ -85,7 +85,8 @@
 //     them until it ends. If its outcome is unknown then, only the home's shards wait for it.
 //   - A read without compares reads all keys, and then asks the leaders whether any has changed. If so, it starts
 //     again. Its first attempt may fetch old values from a nearby replica, because they would fail the check.
-//     It locks keys only after several failed attempts. A stale read makes no such check, and reads each shard
+//     It locks keys only after several failed attempts, and never with Request.Divisible.
+//     A stale read makes no such check, and reads each shard
 //     independently.
 //   - If the results of all groups together are too large for one response, the call is refused
 //     before it has an effect.
@@ -95,7 +96,7 @@
 //
 // # Bundles
 //
-// Under load, reads of several groups share a bundle. So do unconditional writes that queue for the same key. Package
+// Under load, reads of several groups share a bundle. So do shared writes, and unconditional writes that queue for the same key. Package
 // bundle has the rules for joining one.
 //
 //   - A bundle is sent after its members have begun, so their reads are linearizable.
@@ -134,6 +135,8 @@
 //	births.go       which session a write uses, and which clock dates the session
 //	transaction.go  the attempts of a transaction; parts.go divides the request
 //	commit.go       Prepare, Decide and Resolve
+//	waits.go        in which groups a Prepare waits for locks
+//	shared.go       transactions whose locks do not exclude each other
 //	bundles.go      the request and the response of a bundle
 //	hotkeys.go      another home for transactions that queue for a key
 //	snapshots.go    requests for the nodes of a view, and the positions for checked reads

@@ -13,16 +13,12 @@ import (
 // without locks. If many transactions wait for a key of a participant, that group offers to be their home. The router takes
 // one offer for each call, and for one attempt. If that fails, the call queues again and keeps its place, so it cannot
 // starve.
-//
-// If they also share keys of other groups, the group offers a batch instead: it asks for the transactions as Redis commands,
-// to run them together. The router passes that on to its caller.
 
 // inviteOffer adds to a Prepare what its group needs to make an offer. The requests of a batch take no offer, because their
 // home is the group that runs it. Large transactions take none, because they would be sent once more.
 func (p *party) inviteOffer(prepare *flotillav1.Txn) {
 	if t := p.txn; prepare.Wait && !prepare.Runs && !prepare.Shared && prepare.Ticket == 0 && t.call.Bytes <= limits.MergedBytesMax {
 		prepare.TakesOffer = !t.hasHadOffer
-		prepare.TakesBatchOffer = t.call.Request.GetTakesBatchOffer()
 		prepare.OtherKeys = p.otherKeys()
 	}
 }
@@ -56,9 +52,6 @@ func (c *Call) noteOffer(refusal *flotillav1.Response) {
 	if refusal.GetOffersToDecide() && c.isPrepare() && c.Request.Txn.TakesOffer {
 		c.party.txn.offeredHome = c.party.group
 		c.party.txn.hasHadOffer = true
-	}
-	if refusal.GetOffersBatch() && c.isPrepare() && c.Request.Txn.TakesBatchOffer {
-		c.party.txn.hasBatchOffer = true
 	}
 }
 

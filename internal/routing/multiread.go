@@ -147,6 +147,8 @@ func (r *Router) handleReadResponse(now time.Time, c *Call, p *flotillav1.Respon
 	case len(s.staleParties) > 0:
 		// A lagging replica may be the only cause, so this attempt does not bring the read closer to locking.
 		r.startAttempt(now, t)
+	case t.call.Request.GetDivisible():
+		r.finish(now, t.call, s.changesResponse(), nil)
 	default:
 		s.repeats++
 		switch {
@@ -164,6 +166,15 @@ func (r *Router) handleReadResponse(now time.Time, c *Call, p *flotillav1.Respon
 			}
 		}
 	}
+}
+
+// changesResponse returns the response to a read with Request.Divisible that has found changes.
+func (s *readProgress) changesResponse() *flotillav1.Response {
+	p := &flotillav1.Response{Code: flotillav1.Code_BUSY}
+	for _, shard := range s.changedShards {
+		p.Parts = append(p.Parts, &flotillav1.TxnAnswer{Shard: uint64(shard), Changed: true})
+	}
+	return p
 }
 
 // addAnswer adds what a group has answered. It returns false if something is missing.

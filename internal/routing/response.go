@@ -58,7 +58,7 @@ func (c *Call) interpret(p *flotillav1.Response) Cause {
 		return CauseLocked
 	case p.GetLeaderOnly() && c.attempt.local:
 		return causeLeaderOnly
-	case (c.Request.GetSpread() || c.isFrame()) && p.GetCode() == flotillav1.Code_INVALID && p.GetReplayed():
+	case (c.Request.GetSpread() || c.Request.GetDivisible() || c.isFrame()) && p.GetCode() == flotillav1.Code_INVALID && p.GetReplayed():
 		// The group has closed the number, so no attempt can take effect.
 		c.history.mayHaveEffect = false
 	case c.party != nil && p.GetVerdict() == flotillav1.Txn_ABORTED:
@@ -107,6 +107,9 @@ func (r *Router) learnFromSuccess(now time.Time, c *Call, p *flotillav1.Response
 
 // learnFromRefusal records what a refusal says: the leader, the owner, or the group's time.
 func (r *Router) learnFromRefusal(now time.Time, c *Call, p *flotillav1.Response) {
+	if g := r.routes.group(c.attempt.group); g != nil && p.GetLocked() && c.isPrepare() && len(c.Request.Txn.Parts) > 0 {
+		g.lockedAt = now
+	}
 	switch ruleFor(Cause(p.GetCode())).next {
 	case actionFollowLeader:
 		if g := r.routes.group(c.attempt.group); g != nil {

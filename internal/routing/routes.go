@@ -32,6 +32,9 @@ type routes struct {
 	changed bool
 	// sharedLeft counts the lone transactions that should still be shared.
 	sharedLeft int
+	// sharedProbedAt is when the group that decides them was last probed, and sharedSilentSince when it was first probed after
+	// a response.
+	sharedProbedAt, sharedSilentSince time.Time
 }
 
 // moveHint is where a shard has moved or is about to move, according to the group that
@@ -63,6 +66,8 @@ type groupRoute struct {
 	// questionIndex selects the member for the next question, and questionAt is its earliest time; see failover.go.
 	questionIndex int
 	questionAt    time.Time
+	// lockedAt is when the group last refused a Prepare because of a lock.
+	lockedAt time.Time
 	// answeredAt is when a leader last responded.
 	answeredAt  time.Time
 	position    Position

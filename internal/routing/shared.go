@@ -6,6 +6,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -21,16 +22,46 @@ const (
 )
 
 // addSharedHome makes an attempt shared, if it can be and if that pays.
-func (t *transaction) addSharedHome(now time.Time, routes *routes) {
+func (t *transaction) addSharedHome(now time.Time, r *Router) {
+	routes := &r.routes
+	if t.isShared = false; len(t.parties) < 2 || t.avoidsSharedHome || !t.call.mayShare(routes) {
+		return
+	}
+	probeSharedHome(now, r)
+	// A silent home may be down, and must not delay a transaction on other groups.
 	pays := t.bundle != nil || routes.sharedLeft > 0
-	// A silent home may be down. Only a conflict is worth the wait for a probe.
-	mayAnswer := routes.hasAnswered(now, routes.owner(sharedHome)) || (t.isSequential && routes.hasMembers(routes.owner(sharedHome)))
-	if t.isShared = pays && mayAnswer && len(t.parties) > 1 && !t.avoidsSharedHome && t.call.mayShare(routes); !t.isShared {
+	if t.isShared = pays && routes.hasAnswered(now, routes.owner(sharedHome)); !t.isShared {
 		return
 	}
 	routes.sharedLeft = max(routes.sharedLeft-1, 0)
 	empty := &part{wire: &flotillav1.TxnPart{Shard: uint64(sharedHome)}, group: routes.owner(sharedHome)}
 	t.parties = append(t.parties, &party{txn: t, group: empty.group, parts: []*part{empty}})
+}
+
+// probeSharedHome sends the home an empty read if it will soon count as silent. In a large cluster, few other requests go there.
+func probeSharedHome(now time.Time, r *Router) {
+	const every = answerAgeMax / 2
+	if r.routes.hasAnswered(now.Add(every), r.routes.owner(sharedHome)) || now.Sub(r.routes.sharedProbedAt) < every {
+		return
+	}
+	if home := r.routes.group(r.routes.owner(sharedHome)); home != nil && !home.answeredAt.Before(r.routes.sharedProbedAt) {
+		r.routes.sharedSilentSince = now
+	}
+	r.routes.sharedProbedAt = now
+	probe := &flotillav1.Txn{Step: flotillav1.Txn_READ, Parts: []*flotillav1.TxnPart{{Shard: uint64(sharedHome)}}}
+	c := &Call{
+		Request: &flotillav1.Request{Txn: probe}, Deadline: now.Add(releaseTimeout),
+		kind: kindRead, shard: sharedHome, internal: true, callProgress: newProgress(),
+	}
+	c.history.notLocal = true
+	r.timers.set(c, c.Deadline)
+	r.start(now, c)
+}
+
+// awaitsSharedHome reports whether a transaction that has met a lock should wait for the first probe, instead of for the lock.
+func (t *transaction) awaitsSharedHome(now time.Time, routes *routes) bool {
+	isProbeYoung := now.Sub(routes.sharedSilentSince) < answerAgeMax/2 && !routes.hasAnswered(now, routes.owner(sharedHome))
+	return isProbeYoung && !t.avoidsSharedHome && t.call.mayShare(routes)
 }
 
 func (c *Call) mayShare(routes *routes) bool {
@@ -39,7 +70,4 @@ func (c *Call) mayShare(routes *routes) bool {
 	return q.GetShared() && onlyOps && c.Lane.mayShare() && routes.current.Level >= protocol.Level9 && !slices.ContainsFunc(q.GetOps(), needsLock)
 }
 
-// needsLock is false for the writes that return no value, and whose success does not matter or depends on no other write.
-func needsLock(op *flotillav1.Op) bool {
-	return needsOwnTxn(op) || (op.GetMustSucceed() && (op.GetIncr() != nil || op.GetAppend() != nil))
-}
+func needsLock(op *flotillav1.Op) bool { return !wire.MayShare(op) }

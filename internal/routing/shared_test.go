@@ -128,3 +128,23 @@ func TestALaneTakesLocksAfterAnUnknownSharedTransaction(t *testing.T) {
 		t.Error("the lane does not share again after the home has closed the number")
 	}
 }
+
+func TestASilentHomeIsProbedAndDelaysNoTransactionForLong(t *testing.T) {
+	for _, isHomeUp := range []bool{true, false} {
+		b := sharedBench(t, protocol.Level9)
+		b.now = b.now.Add(2 * answerAgeMax)
+		b.submit(sharedPuts(1, 3))
+		probe, prepare := b.stepToShard(sharedHome, flotillav1.Txn_READ), b.stepToShard(1, flotillav1.Txn_PREPARE)
+		if isHomeUp {
+			b.answer(prepare, flotillav1.Code_BUSY, keyIsLocked)
+			b.answer(probe, flotillav1.Code_OK)
+			b.advanceTime()
+		} else {
+			b.now = b.now.Add(answerAgeMax / 2)
+			b.answer(prepare, flotillav1.Code_BUSY, keyIsLocked)
+		}
+		if retry := b.stepToShard(1, flotillav1.Txn_PREPARE).Txn; retry.Shared != isHomeUp {
+			t.Errorf("the home is up: %t, and the second Prepare is %v", isHomeUp, retry)
+		}
+	}
+}

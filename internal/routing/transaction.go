@@ -8,7 +8,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
-	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -27,9 +26,9 @@ type transaction struct {
 	offeredHome raft.GroupID
 	// hasHadOffer is true if a group has ever made such an offer.
 	hasHadOffer bool
-	// hasBatchOffer is true if a group has asked for the transaction as Redis commands, which ends the call.
-	hasBatchOffer bool
 
+	// conflicts counts the attempts that have ended at a locked key.
+	conflicts int
 	// avoidsSharedHome is true if a shared attempt has failed for a reason that may be its home.
 	avoidsSharedHome bool
 
@@ -39,7 +38,7 @@ type transaction struct {
 	parties []*party
 	// isShared is true if the attempt takes marks instead of locks; see shared.go.
 	isShared bool
-	// isSequential is true if the groups are prepared one at a time and wait for locked keys.
+	// isSequential is true if Prepares wait for locked keys; see waits.go.
 	isSequential bool
 	// mustProbe is true if all groups must have responded recently before the first one is prepared.
 	mustProbe bool
@@ -80,6 +79,8 @@ type party struct {
 	step *Call
 	// keepAlive is the keep-alive Prepare in progress, or nil.
 	keepAlive *Call
+	// waits is true if its Prepare waits for locked keys. Higher groups are prepared only after it.
+	waits bool
 	// isPrepared is true once the group has prepared.
 	isPrepared bool
 	// conditionsHold is true if all compares of the parts succeeded.
@@ -184,11 +185,10 @@ func (r *Router) startAttempt(now time.Time, t *transaction) {
 		r.finish(now, c, nil, f)
 		return
 	}
-	t.addSharedHome(now, &r.routes)
+	t.addSharedHome(now, r)
 	t.takeOffer()
 	c.state = stateStepping
-	// Prepare large parts one at a time, or they would keep all groups busy at once.
-	t.isSequential = t.isSequential || c.Bytes > len(t.parties)*limits.PieceBytes
+	t.chooseWaits(now, &r.routes)
 	r.timers.set(c, c.Deadline)
 	switch t.method {
 	case methodCommit:
@@ -309,7 +309,7 @@ func (c *Call) endsStep(cause Cause) bool {
 			return c.kind == kindWrite // Ordinary locks need no such home.
 		}
 		// The group may be busy with transactions that wait for locks of this one.
-		return c.isPrepare() && (!c.Request.Txn.Wait || c.party.txn.offeredHome != 0 || c.party.txn.hasBatchOffer)
+		return c.isPrepare() && (!c.Request.Txn.Wait || c.party.txn.offeredHome != 0)
 	case flotillav1.Code(cause) == flotillav1.Code_MOVED:
 		return c.isPinned()
 	}
@@ -385,8 +385,6 @@ func (r *Router) handleStepFailure(now time.Time, c *Call, f *Failure) {
 		failure.Last = f.Last
 		failure.setDetail(f.detail())
 		r.finish(now, t.call, nil, failure)
-	case t.hasBatchOffer:
-		r.finish(now, t.call, &flotillav1.Response{Code: flotillav1.Code_BUSY, Locked: true, OffersBatch: true}, nil)
 	case !t.inDoubt:
 		r.retryTxn(now, t, f.Last, f.detail())
 	case flotillav1.Code(f.Last) == flotillav1.Code_SESSION_EXPIRED:
@@ -412,9 +410,16 @@ func (r *Router) retryTxn(now time.Time, t *transaction, cause Cause, d detail) 
 	r.counters.Retries++
 	h.lastCause = cause
 	h.detail = d
-	isFirstConflict := cause == CauseLocked && !t.isSequential
 	if cause == CauseLocked && c.Request.GetShared() {
 		r.routes.sharedLeft = sharedAfterConflict
+	}
+	if cause == CauseLocked && t.bundle == nil && t.awaitsSharedHome(now, &r.routes) {
+		r.backOff(now, c, rule)
+		return
+	}
+	isFirstConflict := cause == CauseLocked && !t.isSequential
+	if cause == CauseLocked {
+		t.conflicts++
 	}
 	t.isSequential = t.isSequential || rule.busy
 	t.mustProbe = !rule.busy && !isExpired && rule.next != actionFollowMove

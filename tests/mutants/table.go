@@ -29,7 +29,7 @@ func allMutants() []*mutant {
 		rightMutants(), userMutants(),
 		etcdMutants(),
 		scanMutants(),
-		viewMutants(), sharedMutants(),
+		viewMutants(), sharedMutants(), orderMutants(),
 		historyMutants(), chaosMutants(),
 	)
 }

@@ -230,14 +230,8 @@ func scriptMutants() []*mutant {
 		{
 			name:    "reads-overtake-an-ended-trial",
 			breaks:  "the commands behind a trial that turns out to write see its changes",
-			changes: in("internal/redis/resp/internal/pipeline/trials.go", "if slices.Contains(*e, shard) {", "if slices.Contains(*e, shard) && it.isTrial {"),
+			changes: in("internal/redis/resp/internal/pipeline/answer.go", "case endedTrial != nil && (", "case endedTrial != nil && c.IsTrial && ("),
 			killers: by("./internal/redis/resp/internal/pipeline", "TestOrder"),
-		},
-		{
-			name:    "commands-overtake-undeclared-keys",
-			breaks:  "a command waits for an earlier script that may use its key without declaring it",
-			changes: in("internal/redis/resp/internal/pipeline/roaming.go", "\t\tr.last = number\n", ""),
-			killers: by(virtual, "TestUndeclaredKeysKeepTheirOrder"),
 		},
 		{
 			name:    "scripts-of-a-frame-share-random-numbers",
@@ -248,7 +242,7 @@ func scriptMutants() []*mutant {
 		{
 			name:    "commands-behind-an-ended-trial-stand",
 			breaks:  "the read behind a script in a pipeline sees its write, also beside moves and kills",
-			changes: in("internal/redis/resp/internal/pipeline/trials.go", "\t*e = append(*e, shard)\n", ""),
+			changes: in("internal/redis/resp/internal/pipeline/answer.go", "endedTrial = c\n", "\n"),
 			killers: by(virtual, "TestScriptHistories"),
 		},
 		{

@@ -226,12 +226,6 @@ func spreadMutants() []*mutant {
 			changes: in("internal/routing/router.go", "if c.Lane != nil && hasRedisCommands(c.Request) {", "if false {"),
 			killers: by(routing, "TestAnUnknownRequestIsClosedInAllItsShards"),
 		},
-		{
-			name:    "spread-request-overtakes",
-			breaks:  "commands on the same key take effect in order",
-			changes: in("internal/redis/resp/internal/pipeline/request.go", "return r.blockers > 0 && part.FrameGroup != 0", "return part.FrameGroup != 0"),
-			killers: by("./internal/redis/resp/internal/pipeline", "TestOrder"),
-		},
 	}
 }
 

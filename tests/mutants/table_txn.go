@@ -35,12 +35,6 @@ func txnMutants() []*mutant {
 			killers: by("./shardkv", "TestALockOutOfOrderYields"),
 		},
 		{
-			name:    "batch-offer-counts-as-success",
-			breaks:  "a transaction that is offered a batch has had no effect",
-			changes: in("internal/routing/transaction.go", "Code: flotillav1.Code_BUSY, Locked: true, OffersBatch: true", "Compared: true, Results: slices.Repeat([]*flotillav1.Result{{}}, len(t.call.Request.Ops))"),
-			killers: by("./tests/sim", "TestHotAccounts"),
-		},
-		{
 			name:    "torn-read-is-reported",
 			breaks:  "AllOrNothing reports a result without a commit only from a snapshot",
 			changes: in("client/txn_preread.go", "response.GetGroup() != 0", "true"),
@@ -200,7 +194,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "waits-for-locks-in-any-order",
 			breaks:  "transactions that wait for locks take them in the order of groups",
-			changes: in("internal/routing/commit.go", "\t\tif t.isSequential {\n\t\t\tbreak\n\t\t}\n", ""),
+			changes: in("internal/routing/commit.go", "\t\tif p.waits {\n\t\t\tbreak\n\t\t}\n", ""),
 			killers: by(routing, "TestPreparesGoOutTogetherUntilOneMeetsALock"),
 		},
 		{

@@ -187,7 +187,6 @@ func TestHotAccounts(t *testing.T) {
 		w.rollout = rollout{release: newRelease, level: newRelease}
 		if seed%8 < 3 {
 			w.txns.accounts = 3
-			w.txns.takesBatchOffers = true
 		}
 		r := w.run()
 		if r.Violation != nil {
@@ -196,7 +195,7 @@ func TestHotAccounts(t *testing.T) {
 		total.Add(r.Counts)
 	}
 	t.Logf("%+v", total)
-	if *seedsFlag == 0 && (total.Offers == 0 || total.BatchOffers == 0 || total.Forecasts == 0) {
-		t.Errorf("got %d offers to decide, %d of a batch and %d forecasts, want some of each", total.Offers, total.BatchOffers, total.Forecasts)
+	if *seedsFlag == 0 && (total.Offers == 0 || total.Forecasts == 0) {
+		t.Errorf("got %d offers to decide and %d forecasts, want some of each", total.Offers, total.Forecasts)
 	}
 }

@@ -18,7 +18,7 @@ type doom struct{ then, otherwise bool }
 // requireSuccess makes some transactions all-or-nothing, and dooms some of these.
 func (c *client) requireSuccess(o *op, q *flotillav1.Request) {
 	m := c.router.Map()
-	isPlain := !o.asRedis && !o.asScript && !q.Spread && !q.TakesBatchOffer && !o.longDeadline
+	isPlain := !o.asRedis && !o.asScript && !q.Spread && !o.longDeadline
 	if m == nil || m.Level < protocol.Level9 || !isPlain || !o.writes() || o.id%3 == 2 || (o.isShared && o.id%5 > 0) {
 		return
 	}

@@ -87,8 +87,6 @@ type Counts struct {
 	Spread int
 	// Forecasts counts the responses to Prepares that had results, and Offers those in which the group offered to decide.
 	Forecasts, Offers int
-	// BatchOffers counts the transactions that were sent again as Redis commands.
-	BatchOffers int
 	// Nearby counts the local reads that a replica served.
 	Nearby int
 	Reads  ReadCounts
@@ -189,7 +187,6 @@ func (c *Counts) Add(o Counts) {
 	c.Held += o.Held
 	c.Spread += o.Spread
 	c.Forecasts += o.Forecasts
-	c.BatchOffers += o.BatchOffers
 	c.Offers += o.Offers
 	c.Nearby += o.Nearby
 	c.Reads.add(o.Reads)

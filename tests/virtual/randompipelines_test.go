@@ -168,7 +168,7 @@ func runsAlone(e *catalog.Entry) bool {
 // TestRoundTripsOfPipelinesDoNotGrow repeats each command of the catalog in turn with two random others, on keys with one
 // tag, and on keys whose tags differ from command to command.
 func TestRoundTripsOfPipelinesDoNotGrow(t *testing.T) {
-	const copies, roundTripsMax = 32, 8 // With 64 commands on keys, a pipeline is a bulk load.
+	const copies, roundTripsMax = 32, 10 // With fewer than 64 commands, writes wait for earlier messages.
 	t.Parallel()
 	forms := formsOf(func(e *catalog.Entry) bool { return !runsAlone(e) })
 	forms = append(forms, "multi; sadd K N; lpush K N; exec", "multi; incr K; expire K 60; exec", "multi; get K; exec", "multi; blpop K 1; exec")
@@ -208,11 +208,8 @@ func TestPromisesThatCostRoundTrips(t *testing.T) {
 			{"nothing runs while a command may block", "RPUSH $a 1; BLPOP $a 1", 10},
 			{"a command on all keys sees exactly the earlier writes", "SET $a 1; DBSIZE", 10},
 			{"WATCH sees the earlier writes", "WATCH $a; MULTI; INCR $a; EXEC", 10},
-			{"a wake-up follows all earlier writes", "LPUSH {$i}queue 1; INCR {$i}count", 32},
-			{"in a short pipeline, a wake-up follows those of other kinds", "LPUSH $a 1; ZADD $b 1 m", 10},
+			{"a client that is woken publishes after earlier messages", "PUBLISH news 1; LPUSH $a 1", 10},
 			{"messages keep their order", "PUBLISH news 1; EVAL return 1 $a", 32},
-			{"a command fails only for its own shards", "MSET $a 1 $b 1; GET $a", 32},
-			{"an undeclared key keeps its order", "EVAL return(redis.call([[get]],ARGV[1])) 1 $a $b; SET $b 1", 32},
 			{"a cached value is invalidated", "CLIENT TRACKING on NOLOOP; SET $a 1; GET $a", 32},
 		} {
 			if got := l.measure(tripRow{name: row.promise, run: sends(repeated(row.copies, row.pipeline))}); got < float64(row.copies)*3/4 {

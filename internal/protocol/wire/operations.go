@@ -100,3 +100,16 @@ func CompareShard(c *flotillav1.Compare, sharding shardmap.Sharding) shardmap.Sh
 	}
 	return sharding.Shard(c.GetKey())
 }
+
+// MayShare reports whether an operation can be part of a shared transaction: it is a write that returns no value, and either
+// need not succeed or does so whatever other writes precede it.
+func MayShare(op *flotillav1.Op) bool {
+	switch op.GetOp().(type) {
+	case *flotillav1.Op_Put, *flotillav1.Op_Delete, *flotillav1.Op_Incr, *flotillav1.Op_Append, *flotillav1.Op_Expire:
+		// If a condition on a version or a value fails, the result has the stored value.
+		put, del := op.GetPut(), op.GetDelete()
+		returnsValue := put.GetPrevious() || put.GetCondition() > flotillav1.Put_IF_PRESENT || del.GetPrevious() || del.GetVersion() != 0
+		return !returnsValue && (!op.GetMustSucceed() || !MayFail(op))
+	}
+	return false
+}

@@ -7,6 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
 	"github.com/flotilla-kv/flotilla/internal/keys/snapshot"
+	"github.com/flotilla-kv/flotilla/internal/redis/resp/internal/pipeline"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -112,12 +113,12 @@ func (a *attempt) submit(timeLeft time.Duration) {
 }
 
 // wasDropped reports whether a request failed because its client lacks memory for the response or has disconnected,
-// or because it has to be sent in another form. Such a failure says nothing about the health of the shard.
+// or because it should be divided. Such a failure says nothing about the health of the shard.
 func (a *attempt) wasDropped(resp *flotillav1.Response, code flotillav1.Code) bool {
 	if code == flotillav1.Code_OK {
 		return false
 	}
-	return resp.GetNeedBytes() > 0 || resp.GetOffersBatch() || (a.isRead && a.client.Gone())
+	return resp.GetNeedBytes() > 0 || pipeline.HasChangedKeys(resp) || (a.isRead && a.client.Gone())
 }
 
 func (a *attempt) answered(resp *flotillav1.Response, err error) {

@@ -1,7 +1,6 @@
 package resp
 
 import (
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -64,19 +63,4 @@ func (c *cluster) frameGroup(shard shardmap.ShardID) raft.GroupID {
 		return m.Shards[shard].Group
 	}
 	return 0
-}
-
-// groups returns the groups that serve the shards, or nil for a single shard. The result determines which commands may
-// share a request.
-func (c *cluster) groups(shards []shardmap.ShardID) []raft.GroupID {
-	m := c.backend.Map()
-	if len(shards) < 2 || m == nil {
-		return nil
-	}
-	groups := make([]raft.GroupID, len(shards))
-	for i, shard := range shards {
-		groups[i] = m.Shards[shard].Group
-	}
-	slices.Sort(groups)
-	return slices.Compact(groups)
 }

@@ -72,8 +72,8 @@ func TestLargeValuesStayOutOfTheLog(t *testing.T) {
 	onOneShard(t, func(t *testing.T, _ *Server, m *model, c *rawClient) {
 		c.expect("+OK\r\n", "SET", "k", kib(100))
 		m.expectRequests(t, 1)
-		// Only the first pipeline tries a combined request: as a frame, and then as operations.
-		for i, requests := range []int{5, 3} {
+		// Only the first pipeline tries one request: as a frame, and then as a program.
+		for i, requests := range []int{2, 3} {
 			c.sendLines("INCR n; GET k; INCR n")
 			c.expectReplies(":"+itoa(int64(2*i+1)), "$102400", ":"+itoa(int64(2*i+2)))
 			m.expectRequests(t, requests)

@@ -1,12 +1,10 @@
 package resp
 
 import (
-	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
-	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 // command is a row of the command table. It holds the metadata that COMMAND returns and the command's handler.
@@ -36,8 +34,6 @@ const (
 	afterAnswers
 	// atLeaderInMulti commands run at the leader if they are inside MULTI; see runAtLeader.
 	atLeaderInMulti
-	// wakesOthers commands may notify or unblock other clients; see package pipeline.
-	wakesOthers
 	// isPrefix marks a prefix to another command; see once.go.
 	isPrefix
 )
@@ -57,18 +53,6 @@ func (c *command) followsAnswers(args [][]byte) bool {
 // connection or the server do, because some of them decide who gets a message, as SUBSCRIBE and QUIT do.
 func (c *command) followsMessages() bool {
 	return !c.AtLeader && c.Group != "transactions" && c.Name != "client|caching"
-}
-
-// wakeup returns the command's name if this call can wake other clients, and "" otherwise; see pipeline.Part.Wakeup.
-// SORT and GEORADIUS can wake other clients only if they store their result.
-func (c *command) wakeup(args [][]byte) string {
-	stores := func(arg []byte) bool { return syntax.IsWord(arg, "store") || syntax.IsWord(arg, "storedist") }
-	switch {
-	case !c.is(wakesOthers),
-		(c.Name == "sort" || strings.HasPrefix(c.Name, "georadius")) && !slices.ContainsFunc(args, stores):
-		return ""
-	}
-	return c.Name
 }
 
 // commandTable holds all commands.

@@ -119,6 +119,7 @@ func newConn(s *Server, nc net.Conn, p port, id uint64) *conn {
 	c.host = access.HostIn(fmt.Sprint(nc.RemoteAddr()))
 	c.owner = s.pool.gate.Connect(admit.Redis, fmt.Sprint(nc.RemoteAddr()), c.disconnect)
 	c.pipe = newPipe(s.backend.NewLane(), &s.cluster, s.pool, c.owner, s.options.RequestTimeout)
+	c.pipe.keepsOrder = p.finder == nil
 	c.job.c = c
 	c.forwarding.backend = s.backend
 	c.mailbox = &mailbox{pipe: c.pipe, login: new(login), giveUp: c.dropSlow, finder: p.finder}

@@ -212,54 +212,6 @@ func shardNumber(key string, shards int) uint64 {
 	return uint64(shardmap.Shard([]byte(key), shards))
 }
 
-// TestMergingAcrossShards pipelines commands on keys in several shards. They share requests only if they need the same
-// groups. Otherwise a command could fail because of a group that it does not need.
-func TestMergingAcrossShards(t *testing.T) {
-	s, m := startModel(t, 64, nil)
-	c := dial(t, s.Addr().String())
-	// Let the connection learn that values are small.
-	c.do("GET", "a")
-	for range 10 {
-		c.do("SET", "a", "v", "GET")
-	}
-	// keysByGroup is indexed by the position of a group, counted from 0, not by its ID.
-	keysByGroup := make(map[uint64][]string)
-	for i := 0; len(keysByGroup[0]) < 200 || len(keysByGroup[1]) < 200; i++ {
-		key := fmt.Sprint("k", i)
-		group := shardNumber(key, 64) % modelGroups
-		keysByGroup[group] = append(keysByGroup[group], key)
-	}
-	for _, test := range []struct {
-		name        string
-		groupCount  uint64
-		requestsMax int
-		command     string
-	}{
-		{name: "reads of one group", groupCount: 1, requestsMax: 4, command: "MGET"},
-		{name: "reads of two groups, alternating", groupCount: 2, requestsMax: 100, command: "MGET"},
-		{name: "writes to one group", groupCount: 1, requestsMax: 4, command: "DEL"},
-	} {
-		m.mu.Lock()
-		m.requests = 0
-		m.mu.Unlock()
-		var in strings.Builder
-		for i := range 100 {
-			keys := keysByGroup[uint64(i)%test.groupCount]
-			in.WriteString(array(test.command, keys[i], keys[i+1], keys[i+2]))
-		}
-		c.send(in.String())
-		for range 100 {
-			c.reply()
-		}
-		m.mu.Lock()
-		mergedAcrossGroups := test.groupCount > 1 && m.requests < 50
-		if m.requests > test.requestsMax || mergedAcrossGroups {
-			t.Errorf("%s: %d requests for 100 commands; want them merged only within a group", test.name, m.requests)
-		}
-		m.mu.Unlock()
-	}
-}
-
 // TestManyScriptsShareRequests checks that calls of a long script are merged, even in the first pipeline of a
 // connection. Neither the size of the source nor the unknown size of the replies may give each call its own request.
 func TestManyScriptsShareRequests(t *testing.T) {

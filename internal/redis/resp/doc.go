@@ -16,7 +16,6 @@
 //   - A slot holds the reply to one command until it is written. The slots of Redis Cluster are called hash slots.
 //   - A fault, or error line, is the text of an error reply. "" means no error.
 //   - A receipt is what the prefix ONCE stores of a command to detect a duplicate: its reply and a digest of its arguments.
-//   - A wake-up is a command that can wake or notify other clients, such as LPUSH.
 //   - The feed is this node's watch of all keys. It supplies client-side caching and keyspace notifications.
 //   - A review checks a connection against the current users and their rules.
 //   - The finder port is a second port, at which clients of Redis Cluster and Sentinel discover the nodes. Its topology
@@ -81,28 +80,25 @@
 //	socket <- output <-------- replies <--- pipe <- pipeline <- its response
 //
 // Each connection has two goroutines, a reader and a writer. The reader parses all commands of one read. For each it adds
-// a slot to the replies, and passes the command's operations to the pipeline. The pipeline puts the operations of one
-// read that go to the same group into one request. Small ones are encoded as a frame, which the lane joins
-// with the frames of other connections. A connection has one request in flight per shard, and operations that arrive
-// meanwhile are merged into the next one. The writer sends the replies. But if a response completes the connection's only
-// reply, and that is small, the goroutine that delivers the response writes it at once.
+// a slot to the replies, and passes the command's operations to the pipeline. A connection has one request in flight, or at the
+// finder port one for each shard. The commands that arrive meanwhile share the next one. Small commands for one shard are encoded
+// as a frame, which the lane joins with the frames of other connections. The writer sends the replies. But if a response
+// completes the connection's only reply, and that is small, the goroutine that delivers the response writes it at once.
 //
-// So commands on the same key, or on keys with a common {tag}, take effect in order, even if some are retried. The
-// connection's [Lane] neither orders nor merges them again. It only ensures that a command whose outcome is unknown cannot
-// take effect after a later one has. Other commands have no order, except that those that notify or wake other clients wait
-// for earlier writes, and that scripts with undeclared keys keep their place; see package pipeline.
+// So commands take effect in order, even if some are retried; see package pipeline. The connection's [Lane] neither orders nor
+// merges them again. It only ensures that a command whose outcome is unknown cannot take effect after a later one on its keys.
 //
 // Most commands are forwarded unchanged. The leader of their keys runs them (package commands) and returns
 // the reply. Some common commands on strings and expiry are translated to KV operations instead, which cost
 // less; see directCommands. A request cannot mix forwarded commands and KV operations. So EXEC forwards all its
-// commands if one of them cannot be translated. If both kinds wait for one shard, the operations are translated back.
+// commands if one of them cannot be translated. If both kinds wait together, the operations are translated back.
 //
 // Scripts are commands, too. The request has the source, so any leader can run them (see scripts.go). A script
 // that may write is first tried as a read; see package pipeline.
 //
 // Messages of channels (package pubsub) wait in an inbox of the connection. The writer sends them between
 // replies. They may overtake replies that are not complete, but not the confirmation of a subscription.
-// The message of a PUBLISH waits in an outbox until earlier commands on keys are answered. Later commands start meanwhile.
+// The message of a PUBLISH waits in an outbox until earlier commands on keys are answered. Most later commands start meanwhile.
 //
 // Invalidations for client-side caching and keyspace notifications take the same path. They come from the feed,
 // which runs only while a client wants them.

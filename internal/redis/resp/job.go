@@ -1,7 +1,6 @@
 package resp
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -12,6 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/internal/redis/resp/internal/pipeline"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
@@ -43,8 +43,7 @@ type job struct {
 	// exec is set while EXEC runs its commands.
 	exec *execBuilder
 	// part is what the command sends outside EXEC. Its Op is nil if it sends nothing.
-	part  pipeline.Part
-	spare spareOps
+	part pipeline.Part
 	// isQuestion is true if a script has called the command. There is then no connection and no slot; see questions.go.
 	isQuestion bool
 	// mayHaveRun is set by runRequests, unless all its requests were refused.
@@ -165,8 +164,8 @@ func (j *job) anyShard() ([]shardmap.ShardID, bool) {
 }
 
 // partOn returns an empty part for the given shards.
-func (j *job) partOn(shards []shardmap.ShardID) pipeline.Part {
-	return pipeline.Part{Shard: shards[0], OtherShards: shards[1:], Groups: j.c.server.groups(shards)}
+func partOn(shards []shardmap.ShardID) pipeline.Part {
+	return pipeline.Part{Shard: shards[0], OtherShards: shards[1:]}
 }
 
 // addPerKey adds one operation per key. They take effect together, or the command is refused. The reply starts as the
@@ -187,7 +186,7 @@ func (j *job) addPerKey(keys [][]byte, s shape, isWrite bool, initial reply.Repl
 	for i, key := range keys {
 		ops[i] = newOp(key)
 	}
-	p := j.partOn(shards)
+	p := partOn(shards)
 	p.IsWrite = isWrite
 	p.Bytes = bytes
 	p.Op = ops[0]
@@ -206,7 +205,7 @@ func (j *job) readExpiry(key []byte, s shape) {
 
 func (j *job) readInto(key []byte, target pipeline.Target) {
 	if shard, ok := j.shard(key); ok {
-		op := reuse(&j.spare.get).set(key, !hasValue(target.Shape))
+		op := newGet(key, !hasValue(target.Shape))
 		j.add(pipeline.Part{Shard: shard, Bytes: len(key) + opBytes, Op: op, Target: target})
 	}
 }
@@ -230,12 +229,12 @@ func runAtLeader(j *job) {
 	var buf [2]int
 	// If the arguments are invalid, the leader returns the error.
 	keyPositions, _ := j.cmd.AppendKeysOf(buf[:0], j.args)
-	j.sendToLeader(j.args, keyPositions, j.cmd.Reads(), j.cmd.wakeup(j.args))
+	j.sendToLeader(j.args, keyPositions, j.cmd.Reads())
 }
 
 // sendToLeader adds a Run: an operation that holds a whole Redis command, which the leader of its keys executes.
-// keyPositions locates the keys in args. wakeup is "" unless the command can wake other clients, as LPUSH can.
-func (j *job) sendToLeader(args [][]byte, keyPositions []int, isRead bool, wakeup string) {
+// keyPositions locates the keys in args.
+func (j *job) sendToLeader(args [][]byte, keyPositions []int, isRead bool) {
 	if j.exec != nil {
 		// Only this command must fail. The leader would refuse the whole transaction.
 		if fault := j.cmd.faultOfCreatedKeys(j.c.session.database, args, keyPositions); fault != "" {
@@ -252,7 +251,7 @@ func (j *job) sendToLeader(args [][]byte, keyPositions []int, isRead bool, wakeu
 	}
 	// With WATCH, send even a read as a write, because only writes may have conditions on keys in several shards.
 	isRead = isRead && (j.exec == nil || !j.exec.hasWatches)
-	op := reuse(&j.spare.run).set(j.c.session.database, args, keyPositions, isRead)
+	op := newRun(j.c.session.database, args, keyPositions, isRead)
 	j.c.mailbox.login.attachUser(op)
 	if run := op.GetRun(); !isRead && (j.cmd.Group == "scripting" || j.is("flushdb") || j.is("flushall")) {
 		run.Sender, run.SenderHost = j.c.sender()
@@ -268,8 +267,7 @@ func (j *job) sendToLeader(args [][]byte, keyPositions []int, isRead bool, wakeu
 	p.IsRun = true
 	p.IsWrite = !isRead
 	p.IsTrial = isTrial
-	p.Wakeup = wakeup
-	p.MayPublish = j.cmd.Group == "scripting" || j.cmd.Group == "pubsub"
+	p.MayPublish = !isRead && (j.cmd.Group == "scripting" || j.cmd.Group == "pubsub")
 	p.Bytes = argsBytes(args) + receipt.SizeVT()
 	p.Op = op
 	p.Target.Shape = shapeRun
@@ -277,9 +275,6 @@ func (j *job) sendToLeader(args [][]byte, keyPositions []int, isRead bool, wakeu
 		// A script's source is counted separately, because it is neither written data nor memory owned by this command.
 		p.SourceBytes = len(args[1])
 		p.Bytes -= p.SourceBytes
-		if s := j.slot.script; script.MayUseUndeclaredKeys(s) {
-			p.Roams = s.SHA
-		}
 	}
 	j.add(p)
 }
@@ -316,7 +311,7 @@ func (j *job) partFor(run *flotillav1.Op) (p pipeline.Part, ok bool) {
 	if !ok {
 		return p, false
 	}
-	return j.partOn(shards), true
+	return partOn(shards), true
 }
 
 // shardsOfRun returns the shards to which a Run is sent: at least one. If it returns false, the reply is an error.
@@ -346,12 +341,9 @@ func (j *job) add(p pipeline.Part) {
 	// A key that one request creates and deletes leaves no trace. So a read between the two must not be cached, and WATCH
 	// would miss it.
 	p.StaysApart = p.StaysApart || j.slot.isCached || len(j.c.session.watched) > 0
+	p.IsOrdered = j.isOrdered(&p)
 	if j.exec != nil {
-		j.exec.commands = append(j.exec.commands, cmp.Or(p.Wakeup, p.Roams, j.cmd.Name))
-		j.exec.roams = j.exec.roams || p.Roams != ""
-		j.exec.wakesOthers = j.exec.wakesOthers || p.Wakeup != ""
 		j.exec.add(&p)
-		j.spare = spareOps{}
 		return
 	}
 	if p.FitsFrame() {
@@ -360,9 +352,15 @@ func (j *job) add(p pipeline.Part) {
 	j.part = p
 }
 
+// isOrdered reports whether a part keeps its order with all commands of the connection. Below feature level 9, writes across
+// groups queue on common keys. So there it holds only for what could wake other clients, or use undeclared keys.
+func (j *job) isOrdered(p *pipeline.Part) bool {
+	return j.c.pipe.keepsOrder && ((p.IsRun && p.IsWrite) || j.cmd.Group == "scripting" || j.c.server.level() >= protocol.Level9)
+}
+
 // execBuilder collects the operations of a transaction in one request.
 type execBuilder struct {
-	request *pipeline.Request
+	transaction *pipeline.Transaction
 	// shards lists the shards of the keys added so far.
 	shards []shardmap.ShardID
 	bytes  int
@@ -372,13 +370,6 @@ type execBuilder struct {
 	hasWatches bool
 	// scripts holds the SHA1 of each script whose source is already in the request; see runEval.
 	scripts map[string]struct{}
-
-	// commands holds the name, or the kind, of each command. Together they form the transaction's kind.
-	commands []string
-	// wakesOthers is true if any command may notify or unblock other clients.
-	wakesOthers bool
-	// roams is true if any command may use keys that it does not name.
-	roams bool
 }
 
 func (e *execBuilder) add(p *pipeline.Part) {
@@ -386,24 +377,16 @@ func (e *execBuilder) add(p *pipeline.Part) {
 		e.shards = append(append(e.shards, p.Shard), p.OtherShards...)
 	}
 	e.bytes += p.Bytes
-	e.request.Append(p)
-}
-
-// kindIf returns the transaction's kind if the condition holds, and otherwise "". See Wakeup and Roams in pipeline.Part.
-func (e *execBuilder) kindIf(condition bool) string {
-	if !condition {
-		return ""
-	}
-	return strings.Join(e.commands, " ")
+	e.transaction.Append(p)
 }
 
 // push passes the command to the pipe, which sends its operations and keeps its reply in order.
 func (j *job) push() {
 	if e := j.pendingExec; e != nil {
 		j.pendingExec = nil
-		j.c.pipe.pushTransaction(j.slot, e.request, e.shards, e.kindIf(e.wakesOthers), e.kindIf(e.roams))
+		j.c.pipe.pushTransaction(j.slot, e.transaction, e.shards)
 		changesDatabase := j.selectedDB != j.c.session.database
-		if (changesDatabase || j.isBarrier) && j.c.pipe.waitForAnswers() && changesDatabase && e.request.Applied() {
+		if (changesDatabase || j.isBarrier) && j.c.pipe.waitForAnswers() && changesDatabase && e.transaction.Applied() {
 			j.c.session.database = j.selectedDB
 		}
 		return
@@ -413,9 +396,6 @@ func (j *job) push() {
 		return
 	}
 	j.c.pipe.push(j.slot, &j.part)
-	if !j.part.Copied {
-		j.spare = spareOps{}
-	}
 	j.part = pipeline.Part{}
 }
 

@@ -110,9 +110,10 @@ func hasKey(watched []watchedKey, key []byte) bool {
 // addWatches adds conditions for the watched keys. If there are no operations, it adds one without effect,
 // because a request needs one.
 func (e *execBuilder) addWatches(j *job, keys []watchedKey) {
-	if len(keys) > 0 && e.request.PartCount() == 0 {
+	if len(keys) > 0 && e.transaction.PartCount() == 0 {
 		p := pipeline.Part{Shard: keys[0].shard, Op: newGet(keys[0].key, true /* noValue */), Target: pipeline.Target{Slot: j.slot, Reply: j.dst, Shape: shapeNone}}
-		if e.request.IsRun {
+		p.IsOrdered = j.isOrdered(&p)
+		if e.transaction.IsRun {
 			db, name := keyname.Split(keys[0].key)
 			p.IsWrite = true
 			p.Op = newRun(db, [][]byte{[]byte("exists"), name}, []int{1} /* keys */, false /* isRead */)
@@ -122,7 +123,7 @@ func (e *execBuilder) addWatches(j *job, keys []watchedKey) {
 	for _, w := range keys {
 		e.shards = append(e.shards, w.shard)
 		e.bytes += len(w.key) + opBytes
-		e.request.Message.Compares = append(e.request.Message.Compares,
+		e.transaction.Compares = append(e.transaction.Compares,
 			&flotillav1.Compare{Target: flotillav1.Compare_VERSION, Key: w.key, Version: w.version})
 	}
 	e.shards = pipeline.DistinctShards(e.shards)
@@ -154,7 +155,7 @@ func runExec(j *job) {
 	// A queued SELECT applies only after the transaction has taken effect.
 	j.selectedDB = j.c.session.database
 	j.c.session.database = previousDB
-	if len(e.shards) == 0 && e.request.PartCount() > 0 {
+	if len(e.shards) == 0 && e.transaction.PartCount() > 0 {
 		e.shards, _ = j.anyShard()
 	}
 	switch {
@@ -162,7 +163,7 @@ func runExec(j *job) {
 		j.fail(unsupported + "the replies of commands about the server are too large for one transaction")
 	case len(e.shards) == 0:
 		j.c.session.database = j.selectedDB
-	case !j.fitsRequest(e.request.Ops+len(keys), e.bytes):
+	case !j.fitsRequest(e.transaction.Ops+len(keys), e.bytes):
 	default:
 		j.pendingExec = e
 		j.isBarrier = isBarrier
@@ -227,7 +228,7 @@ func (j *job) start(atLeader bool) {
 // others set their reply at once.
 func (j *job) collect(queued []queued, keys []watchedKey) *execBuilder {
 	atLeader := j.needsLeader(queued, keys)
-	e := &execBuilder{request: j.c.pipe.order.NewTransaction(atLeader), hasWatches: len(keys) > 0, scripts: make(map[string]struct{})}
+	e := &execBuilder{transaction: &pipeline.Transaction{IsRun: atLeader}, hasWatches: len(keys) > 0, scripts: make(map[string]struct{})}
 	elems := make([]reply.Reply, len(queued))
 	cmd, args, dst := j.cmd, j.args, j.dst
 	j.exec = e

@@ -35,29 +35,8 @@ type (
 	}
 )
 
-// spareOps are operations that the next command of a connection may use again, because the pipeline has encoded them
-// into a frame and does not refer to them any more. So most commands allocate nothing.
-type spareOps struct {
-	get  *getOp
-	put  *putOp
-	incr *incrOp
-	run  *runOp
-}
-
-// reuse returns a spare operation, or a new one that becomes the spare.
-func reuse[T any](spare **T) *T {
-	if *spare == nil {
-		*spare = new(T)
-	} else {
-		var empty T
-		**spare = empty
-	}
-	return *spare
-}
-
-func newGet(key []byte, noValue bool) *flotillav1.Op { return new(getOp).set(key, noValue) }
-
-func (o *getOp) set(key []byte, noValue bool) *flotillav1.Op {
+func newGet(key []byte, noValue bool) *flotillav1.Op {
+	o := new(getOp)
 	o.get.Key = key
 	o.get.NoValue = noValue
 	o.oneof.Get = &o.get
@@ -65,8 +44,9 @@ func (o *getOp) set(key []byte, noValue bool) *flotillav1.Op {
 	return &o.op
 }
 
-// set initializes the operation. It also returns the Put, to which the caller may add options.
-func (o *putOp) set(key, value []byte) (*flotillav1.Op, *flotillav1.Put) {
+// newPut also returns the Put, to which the caller may add options.
+func newPut(key, value []byte) (*flotillav1.Op, *flotillav1.Put) {
+	o := new(putOp)
 	o.put.Key, o.put.Value = key, value
 	o.oneof.Put = &o.put
 	o.op.Op = &o.oneof
@@ -81,7 +61,8 @@ func newAppend(key, value []byte) *flotillav1.Op {
 	return &flotillav1.Op{Op: &flotillav1.Op_Append{Append: &flotillav1.Append{Key: key, Value: value}}}
 }
 
-func (o *incrOp) set(key []byte, delta int64) *flotillav1.Op {
+func newIncr(key []byte, delta int64) *flotillav1.Op {
+	o := new(incrOp)
 	o.incr.Key = key
 	o.incr.By = delta
 	o.oneof.Incr = &o.incr
@@ -94,13 +75,10 @@ func newExpire(key []byte, e expiry) *flotillav1.Op {
 	return &flotillav1.Op{Op: &flotillav1.Op_Expire{Expire: &flotillav1.Expire{Key: key, TtlMs: e.ttlMS, ExpireAtMs: e.atMS}}}
 }
 
-func newRun(db int, args [][]byte, keys []int, isRead bool) *flotillav1.Op {
-	return new(runOp).set(db, args, keys, isRead)
-}
-
-// set initializes a Run, an operation that holds a Redis command for a leader to execute. It copies the slice args, but not
+// newRun returns a Run, an operation that holds a Redis command for a leader to execute. It copies the slice args, but not
 // the arguments in it. It does not declare names that cannot be keys, such as the empty one.
-func (o *runOp) set(db int, args [][]byte, keys []int, isRead bool) *flotillav1.Op {
+func newRun(db int, args [][]byte, keys []int, isRead bool) *flotillav1.Op {
+	o := new(runOp)
 	o.run.Args = append(o.args[:0], args...)
 	o.run.Keys = o.keys[:0]
 	o.run.Reads = isRead

@@ -36,14 +36,15 @@ func (p *pipe) publish(m outgoing) {
 	p.enqueue(m.slot)
 	m.slot.missingOps++
 	m.slot.pending = true
-	if p.order.Ops() == 0 {
+	if p.order.Ops() == 0 && !p.order.FollowsFailedWrite(p.arrival.ReceivedAt) {
 		p.send(&m)
 		return
 	}
 	m.slot.weight += m.uncountedBytes
 	p.replies.hold(m.uncountedBytes)
-	m.position = p.order.AddMessage()
+	m.position = p.order.AddMessage(p.arrival)
 	p.outbox.queue = append(p.outbox.queue, m)
+	p.startDueMessages()
 }
 
 // send passes a message to the hub. p.mu must be held, and is released meanwhile.
@@ -55,12 +56,16 @@ func (p *pipe) send(m *outgoing) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		*dst = reply.Int(int64(receivers))
-		p.replies.partDone(s)
-		if p.replies.ring.complete() {
-			p.writer.Signal()
-		}
-		p.reader.Signal()
+		p.endPublish(s)
 	})
+}
+
+func (p *pipe) endPublish(s *slot) {
+	p.replies.partDone(s)
+	if p.replies.ring.complete() {
+		p.writer.Signal()
+	}
+	p.reader.Signal()
 }
 
 func (p *pipe) hasDueMessage() bool {
@@ -81,12 +86,18 @@ func (p *pipe) sendDueMessages() {
 	o := &p.outbox
 	for p.hasDueMessage() {
 		m := o.queue[0]
-		p.send(&m)
+		if m.position.IsSkipped() {
+			m.slot.fault = errEarlierFailed
+			p.endPublish(m.slot)
+		} else {
+			p.send(&m)
+		}
 		o.queue[0] = outgoing{}
 		o.queue = o.queue[1:]
 		out := p.replies.pool.newOutput()
 		p.order.EndMessage(m.position, out)
 		p.takeOutput(out)
+		p.resume()
 		if len(p.toSubmit) > 0 {
 			p.writer.Signal()
 		}

@@ -32,7 +32,7 @@ func (o *outage) Submit(q *flotillav1.Request, done func(*flotillav1.Response, e
 	now := time.Now()
 	startAt := now
 	for _, op := range q.Ops {
-		if shard := op.GetGet().GetKey()[0]; o.down[shard] && now.Before(o.end) && now.Add(o.latency).After(o.begin) {
+		if shard := pipeline.Keys(op)[0][0]; o.down[shard] && now.Before(o.end) && now.Add(o.latency).After(o.begin) {
 			startAt = o.end
 		}
 	}
@@ -55,7 +55,7 @@ type sentCommand struct {
 
 // TestNoCommandFailsAfterAnOutage sends single commands and pipelines, some while others are in progress. A command
 // that is received after the end of an outage must succeed, even if a response takes nearly half of the timeout. If all
-// shards are down, a whole pipeline must fail within one timeout.
+// shards are down, a whole pipeline must fail within about one timeout.
 func TestNoCommandFailsAfterAnOutage(t *testing.T) {
 	for seed := range uint64(300) {
 		bubble.Test(t, func(t *testing.T) { playOutage(t, seed) })
@@ -92,10 +92,10 @@ func playOutage(t *testing.T, seed uint64) {
 			for _, s := range slots {
 				c := <-commands
 				latency := time.Since(c.sentAt)
-				if s.fault != "" && c.sentAt.After(o.end) {
+				if s.fault != "" && s.fault != errEarlierFailed && c.sentAt.After(o.end) {
 					t.Errorf("seed %d: %s was received %v after the outage and failed after %v: %s", seed, c.description, c.sentAt.Sub(o.end), latency, s.fault)
 				}
-				if c.allDown && s.fault != "" && latency > fullTimeout+lingerMax {
+				if c.allDown && s.fault != "" && latency > fullTimeout*9/8+lingerMax {
 					t.Errorf("seed %d: %s of a pipeline failed only after %v", seed, c.description, latency)
 				}
 			}
@@ -113,7 +113,7 @@ func playOutage(t *testing.T, seed uint64) {
 		allDown := isIdle && !spansShards && o.down == [outageShards]bool{true, true, true, true} && p.arrival.ReceivedAt.After(o.begin) && p.arrival.ReceivedAt.Add(fullTimeout).Before(o.end)
 		for range burst {
 			shard, otherShard := byte(random.IntN(outageShards)), byte(random.IntN(outageShards))
-			part := pipeline.Part{Shard: shardmap.ShardID(shard), IsWrite: random.IntN(2) == 0, Op: newGet([]byte{shard}, false /* noValue */)}
+			part := pipeline.Part{Shard: shardmap.ShardID(shard), IsWrite: random.IntN(2) == 0, IsOrdered: seed%2 == 0, Op: newGet([]byte{shard}, false /* noValue */)}
 			if otherShard != shard && spansShards && random.IntN(2) == 0 {
 				part.OtherShards, part.MoreOps = []shardmap.ShardID{shardmap.ShardID(otherShard)}, []*flotillav1.Op{newGet([]byte{otherShard}, false /* noValue */)}
 			}

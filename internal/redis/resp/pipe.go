@@ -7,6 +7,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
+	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 	"github.com/flotilla-kv/flotilla/internal/redis/resp/internal/pipeline"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -24,6 +25,8 @@ const errUnread = notApplied + "too many replies wait to be read; read while you
 type pipe struct {
 	lane    Lane
 	cluster *cluster
+	// keepsOrder is false for clients of Redis Cluster, which divide their pipelines among the nodes anyway.
+	keepsOrder bool
 	// flushOutput is scratch space for submitDue. Only the reader uses it.
 	flushOutput pipeline.Output
 	// input reads ahead while the reader waits. It may be nil.
@@ -89,6 +92,7 @@ func newPipe(lane Lane, c *cluster, pool *pool, owner *admit.Owner, timeout time
 	}
 	p.order = pipeline.New(pipeline.Options{
 		Timeout: timeout, NewRequest: newRequest, AsRun: asRun, ReserveLogged: p.reserveLogged,
+		GuessValueBytes: func() int { return p.replies.guess },
 	})
 	p.rereads.dropped = &p.order.Dropped
 	p.reader.L, p.writer.L = &p.mu, &p.mu
@@ -199,6 +203,9 @@ func (p *pipe) push(s *slot, part *pipeline.Part) {
 		s.valueBytes = s.reply.Bytes()
 		s.weight += s.valueBytes
 		p.replies.hold(s.valueBytes)
+		if p.keepsOrder && s.isFailedWrite() {
+			p.order.RecordFailedWrite(time.Now())
+		}
 	}
 	p.enqueue(s)
 	if part != nil {
@@ -215,20 +222,11 @@ func (p *pipe) enqueue(s *slot) {
 }
 
 func (p *pipe) pushPart(s *slot, part *pipeline.Part) {
-	if !p.awaitOrder(part) {
-		s.fail(errGivenUp)
-		return
-	}
 	s.missingOps += part.Ops()
 	if hasValue(part.Target.Shape) {
 		guess := p.replies.guess
 		if part.Target.Shape == shapeElement {
 			guess *= part.Ops()
-		}
-		// Do not add the estimate to the size of a write that runs at the leader. The size limit of such a request
-		// protects the log, which holds no replies, and its replies are rarely large.
-		if !part.IsRun || !part.IsWrite {
-			part.Bytes += guess
 		}
 		part.ValueBytes = p.replies.guess
 		s.expectedBytes += guess
@@ -237,29 +235,23 @@ func (p *pipe) pushPart(s *slot, part *pipeline.Part) {
 	p.order.Add(part, p.arrival)
 }
 
-// awaitOrder waits until p.order takes a part. It returns false if the pipe was abandoned before that.
-func (p *pipe) awaitOrder(part *pipeline.Part) bool {
-	if !p.order.MustWait(part) {
-		return true
-	}
-	p.submitDue()
-	return p.waitWhile(func() bool { return p.order.MustWait(part) })
-}
-
-// pushTransaction adds the request of an EXEC. The request is not merged with others.
-func (p *pipe) pushTransaction(s *slot, r *pipeline.Request, shards []shardmap.ShardID, wakeup, roams string) {
+// pushTransaction adds the parts of an EXEC.
+func (p *pipe) pushTransaction(s *slot, t *pipeline.Transaction, shards []shardmap.ShardID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.enqueue(s)
-	defer p.replies.partDone(s)
-	if !p.awaitOrder(&pipeline.Part{Shard: shards[0], OtherShards: shards[1:], Roams: roams}) {
-		s.fail(errGivenUp)
-		return
-	}
-	s.weight += r.Bytes
-	p.replies.hold(r.Bytes)
-	s.missingOps += r.Ops
-	p.order.AddTransaction(r, shards, wakeup, roams, p.arrival)
+	s.weight += t.Bytes
+	p.replies.hold(t.Bytes)
+	s.missingOps += t.Ops
+	p.order.AddTransaction(t, shards, p.arrival)
+	p.replies.partDone(s)
+}
+
+// followsFailedWrite reports whether a write that bypasses p.order must fail with errEarlierFailed.
+func (p *pipe) followsFailedWrite() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.order.FollowsFailedWrite(p.arrival.ReceivedAt)
 }
 
 // flush submits what was pushed since the last flush, and wakes the writer if there are complete
@@ -309,7 +301,7 @@ func (p *pipe) submitOne(r *request) {
 		p.answered(r, earlierCommandsFailed(), nil)
 		return
 	}
-	if r.MayRunLong() {
+	if r.IsRun {
 		r.Message.GraceMs = uint32(graceTime.Milliseconds())
 	}
 	r.Message.SkipVersions = true
@@ -347,7 +339,7 @@ func (p *pipe) answered(r *request, resp *flotillav1.Response, err error) {
 	p.releaseReplyMemory(r)
 	if answer.DroppedBytes > 0 {
 		p.replies.estimate(answer.DroppedBytes / r.Ops)
-		answer.KeepTogether = p.mayRereadAtOnce(answer.DroppedBytes)
+		answer.PieceBytes = p.pieceBytes(answer.DroppedBytes)
 	} else if r.IsFrame() {
 		answer.Frame = p.replies.copyAnswers(answer.Response.GetFrame())
 	}
@@ -365,9 +357,9 @@ func (p *pipe) answered(r *request, resp *flotillav1.Response, err error) {
 
 // answerOf describes the response to a request for p.order.
 func (p *pipe) answerOf(r *request, resp *flotillav1.Response, err error) pipeline.Answer {
-	answer := pipeline.Answer{Code: answerCode(resp, err), DroppedBytes: p.droppedBytes(r, resp), Sharding: p.cluster.sharding()}
+	answer := pipeline.Answer{Code: answerCode(resp, err), DroppedBytes: p.droppedBytes(r, resp)}
 	answer.Inconclusive = r.attempt.wasDropped(resp, answer.Code)
-	answer.Deadline = r.attempt.deadline
+	answer.HasConflict = err != nil && refusals.Of(err) == refusals.Changed
 	if err == nil {
 		answer.Response = resp
 	}

@@ -291,7 +291,7 @@ func (c *conn) dispatch(j *job) {
 			j.fail(errGivenUp)
 			return
 		}
-		if cmd.followsAnswers(j.args) && !j.waitForAnswers() {
+		if cmd.followsAnswers(j.args) && !j.awaitTurn() {
 			return
 		}
 		if cmd.followsMessages() && !c.pipe.waitForMessages() {

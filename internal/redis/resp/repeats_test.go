@@ -242,15 +242,13 @@ func TestAPipelineTakesTheTimeOfACommand(t *testing.T) {
 			// Commands that arrive together would share a request.
 			time.Sleep(100 * time.Microsecond)
 		}
-		c.send(array("INCR", "n"))
+		c.sendLines("GET n; INCR n")
 		for range 2 * n {
 			if got := c.reply(); !strings.HasPrefix(got, "-NOTAPPLIED ") {
 				t.Fatalf("a command for the shard that is down got %q, want NOTAPPLIED", got)
 			}
 		}
-		if got := c.reply(); got != ":1\r\n" {
-			t.Errorf("INCR on a healthy shard got %q, want 1", got)
-		}
+		c.expectReplies("$-1", "-"+errEarlierFailed)
 		if downRequests.Load() != 1 {
 			t.Errorf("%d requests have waited for the shard, one after the other; want 1", downRequests.Load())
 		}

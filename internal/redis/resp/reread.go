@@ -2,6 +2,7 @@ package resp
 
 import (
 	"errors"
+	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
@@ -62,15 +63,11 @@ func (p *pipe) setReplyLimit(r *request) {
 	}
 }
 
-// loggedValueBytesMax is the size of a connection's recent values up to which its reads may travel with its writes. Their
-// replies are then stored by all replicas.
-const loggedValueBytesMax = 4 << 10
-
 // reserveLogged implements pipeline.Options.ReserveLogged. All connections together may reserve half as much as one may
 // hold.
 func (p *pipe) reserveLogged(bytes int) bool {
 	pool := p.replies.pool
-	if p.abandoned() || p.replies.recentValueBytes > loggedValueBytesMax || !p.hasShareFor(bytes) || !p.replies.owner.Fits(bytes) {
+	if p.abandoned() || p.replies.recentValueBytes > pipeline.LoggedValueBytesMax || !p.hasShareFor(bytes) || !p.replies.owner.Fits(bytes) {
 		return false
 	}
 	if pool.logged.Add(int64(bytes)) > int64(pool.share()/2) {
@@ -92,7 +89,7 @@ func (p *pipe) droppedBytes(r *request, resp *flotillav1.Response) int {
 	if size <= r.replyLimit() || p.replies.isSmall(size) {
 		return 0
 	}
-	isNext := r.IsSingleCommand() && r.firstSlot() == p.replies.ring.first()
+	isNext := r.CommandCount() == 1 && r.firstSlot() == p.replies.ring.first()
 	isAsEstimated := size <= r.ValueBytes()+r.Ops*shortReplyBytes // A frame's size includes more than its values.
 	if (isNext || isAsEstimated || p.hasShareFor(size)) && p.replies.owner.Fits(size) {
 		return 0
@@ -104,14 +101,13 @@ func (p *pipe) hasShareFor(size int) bool {
 	return p.replies.held+p.rereads.inFlightBytes+size <= p.replies.pool.share()
 }
 
-// mayRereadAtOnce reports whether a dropped response of the given size may be fetched again in one piece. Otherwise
-// its commands are retried separately.
-func (p *pipe) mayRereadAtOnce(size int) bool {
+// pieceBytes returns how much of a dropped response of the given size may be fetched again at once.
+func (p *pipe) pieceBytes(size int) int {
 	share := p.replies.pool.share()
-	if size <= share/16 {
-		return true
+	if size <= share/2 && p.hasShareFor(size) {
+		return size
 	}
-	return size <= share/2 && p.hasShareFor(size)
+	return max(share/16, 1)
 }
 
 // resume retries dropped reads for as long as memory is available. The connection's writer goroutine submits them.
@@ -198,7 +194,7 @@ func (p *pipe) releaseReplyMemory(r *request) {
 
 func (p *pipe) failRead(r *request, fault string) {
 	out := p.replies.pool.newOutput()
-	p.order.Fail(&r.Request, out)
+	p.order.Fail(time.Now(), &r.Request, out)
 	failReplies(&p.replies, out, fault)
 	p.takeOutput(out)
 	p.reader.Signal()

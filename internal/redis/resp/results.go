@@ -67,7 +67,7 @@ const (
 )
 
 // errReadUnanswered is for a read that has travelled with writes whose outcome is unknown.
-const errReadUnanswered = notApplied + "the commands for this shard got no answer in time"
+const errReadUnanswered = notApplied + "the commands that were sent with this one got no answer in time"
 
 // resultFault returns the error line for a result, or "" if the result is no error for a reply of that shape.
 func resultFault(s shape, r *flotillav1.Result) string {
@@ -169,7 +169,7 @@ func failReplies(replies *replies, out *pipeline.Output, fault string) {
 // recordPath records a command's shard and timings, and whether it has written anything.
 func (r *request) recordPath(s *slot, part *pipeline.EndedPart, resp *flotillav1.Response) {
 	if !s.applied && !part.IsRead {
-		s.applied = r.Applied()
+		s.applied = part.Outcome == pipeline.Done
 	}
 	spentUs, logUs := uint32(resp.GetSpentUs()), uint32(resp.GetLogUs())
 	s.call.path = path{true /* wasSent */, uint32(part.Shard), uint32(r.delay.Microseconds()), spentUs, logUs}

@@ -38,7 +38,7 @@ func scanPage(cursor uint64, elements [][]byte) reply.Reply {
 }
 
 func (r *request) hasOnlyBriefScans() bool {
-	for i := range r.PartCount() {
+	for i := range r.CommandCount() {
 		if !r.Slot(i).(*slot).isBriefScan {
 			return false
 		}

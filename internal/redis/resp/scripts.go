@@ -126,14 +126,9 @@ func runEval(j *job) {
 	}
 	j.slot.script = s
 	keyPositions, _ := j.cmd.KeysOf(args)
-	// A script that writes may contain any command, so it may wake other clients.
 	isRead := j.cmd.Reads() || s.ReadOnly()
-	wakeup := s.SHA
-	if isRead {
-		wakeup = ""
-	}
 	if j.exec == nil {
-		j.sendToLeader(args, keyPositions, isRead, wakeup)
+		j.sendToLeader(args, keyPositions, isRead)
 		return
 	}
 	if _, sent := j.exec.scripts[s.SHA]; sent {
@@ -141,9 +136,9 @@ func runEval(j *job) {
 		_, suffix, _ := strings.Cut(j.cmd.Name, "_")
 		args[0], args[1] = []byte(strings.TrimSuffix("evalsha_"+suffix, "_")), []byte(s.SHA)
 	}
-	partsBefore := j.exec.request.PartCount()
-	j.sendToLeader(args, keyPositions, isRead, wakeup)
-	if j.exec.request.PartCount() > partsBefore {
+	partsBefore := j.exec.transaction.PartCount()
+	j.sendToLeader(args, keyPositions, isRead)
+	if j.exec.transaction.PartCount() > partsBefore {
 		// The call was accepted, so the request now contains the source.
 		j.exec.scripts[s.SHA] = struct{}{}
 	}

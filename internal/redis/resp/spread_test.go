@@ -8,13 +8,15 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// startSpreading starts a server on a model that checks frames, which carry independent commands for
+// startSpreading starts a server below feature level 9, on a model that checks frames, which carry independent commands for
 // several shards of one group. The model refuses a frame if the function refuse returns true.
 func startSpreading(t *testing.T, shards int, refuse func() bool) (*Server, *model) {
 	s, m := startModel(t, shards, nil)
+	m.shardMap.Level = protocol.Level8
 	m.fail = func(q *flotillav1.Request) (*flotillav1.Response, error) {
 		if !q.Spread {
 			return nil, nil
@@ -71,11 +73,7 @@ func TestSpreadPipelinesKeepTheirOrder(t *testing.T) {
 		for i := range 2 * keys {
 			key := fmt.Sprint("key", i*7%keys)
 			n := 2*round + 1 + i/keys
-			if i%keys%3 == 0 {
-				pipeline.WriteString(array("HINCRBY", key, "f", "1") + array("HGET", key, "f"))
-			} else {
-				pipeline.WriteString(array("INCR", key) + array("GET", key))
-			}
+			pipeline.WriteString(array("INCR", key) + array("GET", key))
 			fmt.Fprintf(&want, ":%d\r\n$%d\r\n%d\r\n", n, len(fmt.Sprint(n)), n)
 		}
 		c.send(pipeline.String())

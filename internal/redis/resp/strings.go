@@ -13,7 +13,7 @@ import (
 func runGet(j *job) { j.read(j.key(1), shapeValue) }
 
 func runGetSet(j *job) {
-	op, put := reuse(&j.spare.put).set(j.key(1), j.arg(2))
+	op, put := newPut(j.key(1), j.arg(2))
 	put.Previous = true
 	j.write(j.key(1), len(j.arg(1))+len(j.arg(2)), shapePrevious, op)
 }
@@ -23,7 +23,7 @@ func runGetDel(j *job) {
 }
 
 func runSetNX(j *job) {
-	op, put := reuse(&j.spare.put).set(j.key(1), j.arg(2))
+	op, put := newPut(j.key(1), j.arg(2))
 	put.Condition = flotillav1.Put_IF_ABSENT
 	j.write(j.key(1), len(j.arg(1))+len(j.arg(2)), shapeApplied, op)
 }
@@ -33,7 +33,7 @@ func runSetEx(j *job) {
 	if !ok {
 		return
 	}
-	op, put := reuse(&j.spare.put).set(j.key(1), j.arg(3))
+	op, put := newPut(j.key(1), j.arg(3))
 	put.TtlMs = e.ttlMS
 	j.write(j.key(1), len(j.arg(1))+len(j.arg(3)), shapeOK, op)
 }
@@ -64,7 +64,7 @@ func runDecrBy(j *job) {
 }
 
 func (j *job) incr(delta int64) {
-	j.write(j.key(1), len(j.arg(1)), shapeNumber, reuse(&j.spare.incr).set(j.key(1), delta))
+	j.write(j.key(1), len(j.arg(1)), shapeNumber, newIncr(j.key(1), delta))
 }
 
 func runMGet(j *job) {
@@ -80,8 +80,7 @@ func runMSet(j *job) {
 	}
 }
 
-// runMSetNX writes all keys if none of them exists. It gets its own request, because a failed condition would also
-// abort other commands in the request.
+// runMSetNX writes all keys if none of them exists.
 func runMSetNX(j *job) {
 	p, ok := j.putsPart()
 	if !ok {
@@ -103,14 +102,14 @@ func (j *job) putsPart() (pipeline.Part, bool) {
 	keys, ops := make([][]byte, len(pairs)/2), make([]*flotillav1.Op, len(pairs)/2)
 	for i := range keys {
 		keys[i] = j.key(1 + 2*i)
-		ops[i], _ = new(putOp).set(keys[i], pairs[2*i+1])
+		ops[i], _ = newPut(keys[i], pairs[2*i+1])
 	}
 	shards, ok := j.shardsOf(keys)
 	size := argsBytes(pairs)
 	if !ok || !j.fitsRequest(len(ops), size) {
 		return pipeline.Part{}, false
 	}
-	p := j.partOn(shards)
+	p := partOn(shards)
 	p.IsWrite = true
 	p.Bytes = size
 	p.Op = ops[0]
@@ -128,7 +127,7 @@ func runSet(j *job) {
 		return
 	}
 	key, value := j.key(1), j.arg(2)
-	op, put := reuse(&j.spare.put).set(key, value)
+	op, put := newPut(key, value)
 	if o.ExpiryIndex != 0 {
 		e, ok := j.valueExpiry(o.ExpiryIndex, o.Timing)
 		if !ok {

@@ -51,26 +51,18 @@ func keyCommands() []*command {
 		row := leaderCommand(c)
 		if directRow, ok := direct[c.Name]; ok {
 			row.run = directRow.run
-			row.mode = row.mode&wakesOthers | directRow.mode
+			row.mode = directRow.mode
 		}
 		rows = append(rows, row)
 	}
 	return rows
 }
 
-// wakingCommands can wake a client that waits for a key, or send it messages.
-var wakingCommands = strings.Fields("lpush rpush lpushx rpushx lmove blmove rpoplpush brpoplpush xadd zadd zincrby " +
-	"zrangestore zunionstore zinterstore zdiffstore " +
-	"geoadd geosearchstore georadius georadiusbymember sort rename renamenx copy move restore eval evalsha publish spublish")
-
 func leaderCommand(c *catalog.Entry) *command {
 	if c.Runs && (c.Name == "pfselftest" || strings.HasSuffix(c.Name, "|help")) {
 		return constantCommand(c)
 	}
 	row := &command{Entry: c, entry: c, mode: atLeaderInMulti}
-	if slices.Contains(wakingCommands, c.Name) {
-		row.mode |= wakesOthers
-	}
 	switch {
 	case c.Blocks != nil:
 		row.run = runBlocking
@@ -86,7 +78,7 @@ func leaderCommand(c *catalog.Entry) *command {
 }
 
 // constantCommand returns the row for a command of package commands that has no arguments and uses no data. The node
-// computes its reply once. At a leader it would count as a write, and later wake-ups would wait for it.
+// computes its reply once. At a leader it would count as a write.
 func constantCommand(c *catalog.Entry) *command {
 	result := sync.OnceValue(func() reply.Reply {
 		env := &commands.Env{Space: keyspace.New(nil /* source */, 0 /* now */)}

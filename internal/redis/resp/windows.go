@@ -25,11 +25,7 @@ const (
 // window.
 func (r *request) windowBytes() int {
 	largeBytes := min(largeCommandBytes*r.PartCount(), largeRequestBytes)
-	if !r.IsWrite || r.DroppedBytes+r.Bytes <= largeBytes {
-		return 0
-	}
-	// r.Bytes includes an estimate of the reply's size, so the size of the encoded request may be smaller.
-	if bytes := r.DroppedBytes + min(r.Bytes, r.Message.SizeVT()); bytes > largeBytes {
+	if bytes := r.DroppedBytes + r.Bytes; r.IsWrite && bytes > largeBytes {
 		return min(bytes, admit.WindowPartMax)
 	}
 	return 0
@@ -102,6 +98,11 @@ func (w *writeInWindow) answered(resp *flotillav1.Response, err error) {
 	w.request.answered(resp, err)
 }
 
+const (
+	msgEarlierFailed = "earlier commands have failed or got no answer in time"
+	errEarlierFailed = notApplied + msgEarlierFailed
+)
+
 func earlierCommandsFailed() *flotillav1.Response {
-	return &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE, Message: "earlier commands got no answer in time"}
+	return &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE, Message: msgEarlierFailed}
 }

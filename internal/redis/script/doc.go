@@ -6,7 +6,7 @@
 // Package compiler compiles scripts for the interpreter of gopher-lua. This package implements Lua's operators, coroutines
 // and the libraries of Redis 7.0, with the same behavior but with resource limits. A script reads and changes keys through package commands. The node's
 // Redis port answers its commands about the server; see questions.go. A script that may write is first tried as a read; see
-// trials.go. The source shows whether a script can use undeclared keys; see undeclared.go.
+// trials.go.
 //
 // # Terms
 //

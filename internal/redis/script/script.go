@@ -35,8 +35,6 @@ type Script struct {
 	// soloCallsLeft is how many more calls must be sent by themselves; see MayShare.
 	soloCallsLeft atomic.Int32
 	trials        Trials
-	// declaresKeys is true if the source shows that the script uses only the keys in KEYS.
-	declaresKeys bool
 }
 
 // Options say how a script runs.
@@ -72,7 +70,7 @@ func Compile(source string) (s *Script, fault string) {
 		return nil, "ERR Error compiling script (new function): " + fault
 	}
 	text := []byte(source)
-	s = &Script{SHA: SHA1(text), Source: text, code: proto, header: h, declaresKeys: declaresKeys(chunk)}
+	s = &Script{SHA: SHA1(text), Source: text, code: proto, header: h}
 	s.trials.isUseless = alwaysWrites(chunk)
 	// The source counts twice, because the code has copies of its names and strings.
 	s.bytes = 2*len(source) + compiler.CodeBytes(proto)

@@ -16,8 +16,7 @@
 //
 // # Fences across groups
 //
-// A batch across groups fences its keys after a conflict, or from the start if it follows an offer; see
-// docs/decisions/0067.
+// A batch across groups fences its keys after a conflict; see docs/decisions/0067.
 //
 // The batch fetches its keys with a transaction whose steps carry a random ticket. Each step leaves a full fence, for
 // which writes, transactions and other batches wait. The commit has the same ticket, so it passes the fences and their

@@ -2,6 +2,7 @@ package leader
 
 import (
 	"slices"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
@@ -33,7 +34,8 @@ const (
 type programs struct {
 	lockTable table
 	// homes remembers which other groups have recently run programs on this group's keys.
-	homes shardmap.Homes
+	homes      shardmap.Homes
+	commitTime commitTime
 	// lengthyBatches is the number of batches in flight that have Batch.isLengthy set.
 	lengthyBatches int
 	// lengthyMayWait is true if a lengthy program may be in a queue. It is set when one is queued, and cleared when
@@ -53,6 +55,8 @@ type Batch struct {
 	Retries []*Program
 
 	holder holder
+	// startedAt is when the batch got its first program.
+	startedAt time.Time
 	// isLengthy is true if one of the programs has Program.IsLengthy set, or uses keys of other groups.
 	isLengthy bool
 	// entry is the result of running the batch. It is set by the input BatchRan.
@@ -81,6 +85,7 @@ func (g *Group) addToBatch(b *Batch, r *Request) {
 	}
 	b.Programs = append(b.Programs, p)
 	if len(b.Programs) == 1 {
+		b.startedAt = g.now.Time
 		g.out.BatchesToRun = append(g.out.BatchesToRun, b)
 	}
 }
@@ -200,6 +205,9 @@ func (g *Group) onRan(in BatchRan) {
 	for _, p := range b.DonePrograms {
 		p.Request.setState(proposed)
 	}
+	if in.Err == nil && slices.ContainsFunc(b.DonePrograms, func(p *Program) bool { return p.CrossesGroups && !p.IsReadOnly }) && in.Command == nil {
+		g.programs.commitTime.record(g.now.Time, g.now.Time.Sub(b.startedAt))
+	}
 	switch {
 	case in.IsPermanent && len(b.DonePrograms) > 1:
 		g.retrySeparately(b)
@@ -229,6 +237,7 @@ func (b *Batch) applied(g *Group, a *machine.Answer, err error) {
 		return
 	}
 	isRefused := a.Refused != machine.CodeOK || a.Replayed
+	g.programs.commitTime.record(g.now.Time, g.now.Time.Sub(b.startedAt))
 	firstRequest := b.DonePrograms[0].Request
 	hasConflict := !isRefused && !a.Compared
 	switch hasSeveral := len(b.DonePrograms) > 1; {
@@ -282,8 +291,19 @@ func (b *Batch) noteConflict() {
 
 // onRemoteConflict handles a batch whose transaction across groups was refused. Either another client has written one
 // of its keys, or one of its programs is a duplicate. Duplicates get their recorded answers, and the other programs run
-// again.
+// again, unless they are divisible.
 func (g *Group) onRemoteConflict(b *Batch) {
+	isSlow := g.programs.commitTime.isSlow()
+	b.DonePrograms = slices.DeleteFunc(b.DonePrograms, func(p *Program) bool {
+		if isSlow && p.IsDivisible && p.Request.state != answered {
+			g.closeAndRefuse(p.Request, &Refusal{Reason: SendSeparately, Text: "other clients write the same keys", HasConflict: true})
+		}
+		return isSlow && p.IsDivisible
+	})
+	if len(b.DonePrograms) == 0 {
+		g.endBatch(b)
+		return
+	}
 	b.noteConflict()
 	b.checksInFlight = len(b.DonePrograms)
 	for _, p := range b.DonePrograms {

@@ -14,9 +14,6 @@ import (
 //
 // Such a transaction waits here while it has locks in groups with higher IDs, which could deadlock. So it is aborted if
 // another request waits for those locks; see askTimer.isDue.
-//
-// Transactions that also share a key in another group would only queue there instead. They are offered a batch: if their
-// clients resend them as programs (lists of Redis commands), they all commit in one transaction.
 
 const (
 	// offerAfter is how long a Prepare waits before it gets an offer. In a faster queue, starting again does not pay.
@@ -38,40 +35,28 @@ func (g *Group) makeOffers() {
 			}
 		}
 		queue := slices.DeleteFunc(slices.Clone(longest), func(w *tableEntry) bool { return w.Mode != locks.Lock })
-		if offered, isBatch := preparesToOffer(h, queue, g.now.Time); len(offered) > 0 {
+		if offered := preparesToOffer(queue, g.now.Time); len(offered) > 0 {
 			offer := g.refusalFor(h)
-			offer.OffersToDecide = !isBatch
-			offer.OffersBatch = isBatch
+			offer.OffersToDecide = true
 			g.refuseAll(offered, offer)
 		}
 	}
 }
 
-// preparesToOffer returns the Prepares in the queue behind h that get an offer now, and whether that is a batch.
-//
-// The group offers to decide those that share no key in another group, except the first, whose turn is next. If more than
-// a quarter do share one, the keys of the rest are probably in demand too, so it offers a batch. It also does so in a
-// short queue if a batch uses the key, because each Prepare there delays many programs.
-func preparesToOffer(h *holder, queue []*tableEntry, now time.Time) (offered []*tableEntry, isBatch bool) {
-	isRecent := func(w *tableEntry) bool { return now.Sub(w.LockHolder.Owner.txn.arrivedAt) < offerAfter }
-	isLong := len(queue) >= hotQueueMin
-	if !isLong && !isOfBatch(h) && !slices.ContainsFunc(queue, func(w *tableEntry) bool { return isOfBatch(w.LockHolder) }) {
-		return nil, false
+// preparesToOffer returns the Prepares in a queue that get an offer now: those that share no key in another group, where they
+// would only queue instead. The first gets none, because its turn is next. If more than a quarter do share such a key, the
+// keys of the rest are probably in demand too.
+func preparesToOffer(queue []*tableEntry, now time.Time) []*tableEntry {
+	if len(queue) < hotQueueMin {
+		return nil
 	}
-	if independent := withoutSharedKeys(queue); isLong && 4*len(independent) >= 3*len(queue) {
-		return slices.DeleteFunc(independent, func(w *tableEntry) bool {
-			return w == queue[0] || isRecent(w) || !w.Owner.request.Txn.TakesOffer
-		}), false
+	independent := withoutSharedKeys(queue)
+	if 4*len(independent) < 3*len(queue) {
+		return nil
 	}
-	return slices.DeleteFunc(queue, func(w *tableEntry) bool { return isRecent(w) || !w.Owner.request.Txn.TakesBatchOffer }), true
-}
-
-// isOfBatch reports whether a holder belongs to a batch across groups.
-func isOfBatch(h *holder) bool {
-	if txn := h.Owner.txn; txn != nil && txn.prepare != nil {
-		return txn.prepare.Txn.RunsPrograms || txn.prepare.ticket() != 0
-	}
-	return isFullFence(h)
+	return slices.DeleteFunc(independent, func(w *tableEntry) bool {
+		return w == queue[0] || now.Sub(w.LockHolder.Owner.txn.arrivedAt) < offerAfter || !w.Owner.request.Txn.TakesOffer
+	})
 }
 
 // withoutSharedKeys returns the Prepares whose keys in other groups no other of them uses.

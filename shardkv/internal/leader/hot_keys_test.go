@@ -75,31 +75,3 @@ func TestALockThatYieldsEndsIfARequestWaits(t *testing.T) {
 		}
 	}
 }
-
-func TestWhichPreparesAreOfferedABatch(t *testing.T) {
-	for name, test := range map[string]struct {
-		holder    TxnOptions
-		length    int
-		isOffered bool
-	}{
-		"long queue":     {TxnOptions{}, hotQueueMin, true},
-		"short queue":    {TxnOptions{}, hotQueueMin - 1, false},
-		"behind a batch": {TxnOptions{RunsPrograms: true}, 2, true},
-		"behind a fence": {TxnOptions{Ticket: testTicket}, 2, true},
-	} {
-		w := newWorld(t, 1)
-		w.prepareWith(test.holder, "a")
-		w.runPending()
-		for i := range test.length {
-			w.prepareWith(TxnOptions{TakesOffer: true, TakesBatchOffer: i > 0, OtherKeys: []uint32{1}}, "a")
-		}
-		w.advance(offerAfter)
-		for i, c := range w.clients[1:] {
-			var r *Refusal
-			isOffered := c.answer != nil && errors.As(c.answer.Err, &r) && r.OffersBatch
-			if isOffered != (test.isOffered && i > 0) {
-				t.Errorf("%s: Prepare %d got %+v", name, i, c.answer)
-			}
-		}
-	}
-}

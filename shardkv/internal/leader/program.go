@@ -27,6 +27,8 @@ type Program struct {
 
 	// CrossesGroups is true if the program uses keys of other groups.
 	CrossesGroups bool
+	// IsDivisible is true if the program may be refused after a conflict in another group, instead of getting fences.
+	IsDivisible bool
 	// MustRunAlone is true if the program must not share a batch.
 	MustRunAlone bool
 	// Ranges has the compares of spans, each in a part of its own. Only the commit evaluates them, as a transaction. Such a

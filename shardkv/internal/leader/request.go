@@ -129,8 +129,6 @@ type TxnOptions struct {
 	Members int
 	// TakesOffer is true if a Prepare may be refused with Refusal.OffersToDecide; see hot_keys.go.
 	TakesOffer bool
-	// TakesBatchOffer is true if a Prepare may be refused with Refusal.OffersBatch.
-	TakesBatchOffer bool
 	// Ticket is not 0 if a Prepare or a Decide leaves a full fence; see full_fences.go.
 	Ticket uint64
 	// Yields is true for a Prepare whose transaction must be aborted if a request waits for its locks.
@@ -178,10 +176,10 @@ type Refusal struct {
 	IsNumberClosed bool
 	// IsTimeout is true if the request's time has run out for no known reason.
 	IsTimeout bool
+	// HasConflict is set with SendSeparately if other clients have written a key of a divisible program.
+	HasConflict bool
 	// OffersToDecide is set with Locked if the client should make this group the home of its transaction.
 	OffersToDecide bool
-	// OffersBatch is set with Locked if the client should send its transaction again as a program.
-	OffersBatch bool
 }
 
 func (r *Refusal) Error() string { return r.Text }

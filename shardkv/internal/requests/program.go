@@ -23,7 +23,7 @@ func hasRedisCommands(q *flotillav1.Request) bool { return len(q.Ops) > 0 && q.O
 // queued program outlives its message.
 func decodeProgram(q *flotillav1.Request, r Request, sharding shardmap.Sharding) (Request, error) {
 	p := &batches.Program{Shard: r.Shard, Spread: q.Spread}
-	p.IsReadOnly = true
+	p.IsReadOnly, p.IsDivisible = true, q.Divisible
 	p.IsDryRun = q.Ops[0].GetRun().GetDryRun()
 	p.Commands = make([]batches.Command, 0, len(q.Ops))
 	if len(q.Otherwise) > 0 {
@@ -97,7 +97,6 @@ func decodeProgram(q *flotillav1.Request, r Request, sharding shardmap.Sharding)
 			size += sha256.Size
 		}
 		p.HasCheckedCommands = p.HasCheckedCommands || wire.IsCheckedCommand(op)
-		p.IsContended = p.IsContended || run.Contended
 		if run.User != user {
 			user = strings.Clone(run.User)
 		}

@@ -27,9 +27,9 @@ type TxnStep struct {
 	RunsPrograms bool
 	// Grace extends the time for which the group waits for the client's next message after a Prepare.
 	Grace time.Duration
-	// OtherKeys, TakesOffer, TakesBatchOffer and Yields are for a Prepare; see flotillav1.Txn.
-	OtherKeys                           []uint32
-	TakesOffer, TakesBatchOffer, Yields bool
+	// OtherKeys, TakesOffer and Yields are for a Prepare; see flotillav1.Txn.
+	OtherKeys          []uint32
+	TakesOffer, Yields bool
 	// Ticket identifies the fences that the step sets and passes, or lifts.
 	Ticket uint64
 	// Members is the number of transactions in a Decide that is a bundle. Otherwise it is 0 or 1.
@@ -120,7 +120,6 @@ func decodeTxn(q *flotillav1.Request, r Request, sharding shardmap.Sharding) (Re
 		step.Command = p
 		step.OtherKeys = slices.Clone(t.OtherKeys[:min(len(t.OtherKeys), limits.OtherKeysMax)])
 		step.TakesOffer = t.TakesOffer
-		step.TakesBatchOffer = t.TakesBatchOffer
 		step.Yields = t.Yields
 		if len(t.Parts) > 0 {
 			p.Parts = c.parts(t.Parts)

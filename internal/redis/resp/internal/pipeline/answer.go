@@ -1,7 +1,6 @@
 package pipeline
 
 import (
-	"slices"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -22,17 +21,14 @@ type Answer struct {
 	// Inconclusive is true if a failure says nothing about the health of the shards, for example because the client has
 	// disconnected.
 	Inconclusive bool
-	// Deadline is when the attempt would have timed out.
-	Deadline time.Time
+	// HasConflict is true if a program was refused because other clients write its keys.
+	HasConflict bool
 
 	// DroppedBytes is the size of the response if it was dropped for lack of memory, and otherwise 0. The request has then had
 	// no effect.
 	DroppedBytes int
-	// KeepTogether is true if the dropped response is small enough to be fetched again in one piece.
-	KeepTogether bool
-
-	// Sharding is needed to split a request.
-	Sharding shardmap.Sharding
+	// PieceBytes is how much of a dropped response should be fetched again at once. It must then be positive.
+	PieceBytes int
 }
 
 // Output is what the caller has to do after a step. The zero value is empty.
@@ -69,7 +65,7 @@ type EndedPart struct {
 	Target Target
 	// Results has one result per operation if Outcome is Done. It is valid until Output.Reset.
 	Results []*flotillav1.Result
-	// Shard is the shard to which the part was sent.
+	// Shard is the lowest shard of the part.
 	Shard   shardmap.ShardID
 	Ops     int32
 	Outcome Outcome
@@ -79,8 +75,6 @@ type EndedPart struct {
 	WasTrial bool
 	// RanAsRun is true if the part was turned back into a Redis command (see Options.AsRun), and so has only one result.
 	RanAsRun bool
-
-	number uint64
 }
 
 // Outcome says how a part has ended.
@@ -99,118 +93,78 @@ const (
 	refused
 )
 
-// HandleAnswer handles the end of an attempt. Each part of the request ends, or is sent again. A group may also answer with
-// a batch offer, which asks for the request again in a form that it can batch; see offers.go. The request must be in flight.
-// The caller may read its fields until the next call of a method of p, which may reuse the request.
+// HandleAnswer handles the response to a request in flight. Each of its commands ends, or is sent again. The caller may read the
+// request's fields until the next call of a method of p, which may reuse the request.
 func (p *Pipeline) HandleAnswer(now time.Time, r *Request, a *Answer, out *Output) {
 	if r.Timeout > 0 && !a.Inconclusive {
-		p.timeouts.recordOutcome(now, r.Shards, r.isCrossShard(), a.Code)
+		p.timeouts.recordOutcome(now, r.Shards, r.isCrossShard, a.Code)
 	}
-	firstReady := len(out.ToSubmit)
-	isOffer := a.Response.GetOffersBatch() && r.Message.TakesBatchOffer
-	if isOffer || r.followsOffer() {
-		r.limitTime(a.Deadline.Sub(now))
-	}
-	switch {
-	case isOffer:
-		p.takeBatchOffer(r, out)
-	case r.members != nil:
-		p.answerMembers(r, a, out)
-	default:
-		p.answer(r, a, out)
-	}
-	p.finishStep(firstReady, out)
-	p.recycle(r)
-}
-
-// answer handles the end of an attempt, unless the request is combined, that is, carries other requests as its members.
-func (p *Pipeline) answer(r *Request, a *Answer, out *Output) {
+	outcome, isInvalid := r.outcome(a), a.Code == flotillav1.Code_INVALID
 	switch {
 	case a.DroppedBytes > 0:
-		p.sendAgain(r, r.items, a, out)
-		if !r.Ended() {
-			// The request keeps its position while it waits for memory.
-			return
-		}
-	case a.Code == flotillav1.Code_INVALID && r.splittable():
-		// The request had no effect. It may have been refused only for its size or the size of its response.
-		p.sendAgain(r, r.items, a, out)
-	case a.Code == flotillav1.Code_INVALID && r.isTrial(&r.items[0]):
+		r.divideDropped(a)
+	case r.Message.Divisible && (a.HasConflict || HasChangedKeys(a.Response)):
+		p.hotKeys.record(now, r, a.Response.GetParts())
+	case isInvalid && len(r.commands) > 1:
+		// One command may be the cause, or the size of the request or its response.
+		r.divide(2)
+	case isInvalid && r.isTrial(r.commands[0]):
 		// A write may succeed: its reply may be larger, and its client need not be there.
-		r.items[0].endTrial(out)
-		p.sendAgain(r, r.items, a, out)
+		r.commands[0].endTrial(out)
+		r.divide(1)
 	default:
-		firstEnded := len(out.EndedParts)
-		if refusedItems := r.readResults(a, out); refusedItems != nil {
-			p.sendAgain(r, refusedItems, a, out)
+		r.readResults(outcome, a, out)
+		if (outcome == Failed && !isInvalid) || outcome == Malformed {
+			p.skipWritesBehind(now, r)
 		}
-		p.recordEnds(out.EndedParts[firstEnded:])
 	}
-	p.remove(r, out)
-}
-
-func (p *Pipeline) recordEnds(parts []EndedPart) {
-	for i := range parts {
-		p.progress.end(parts[i].number, parts[i].Ops)
+	p.finish(r, out)
+	if outcome == Done {
+		p.recycle(r)
 	}
 }
 
 // Fail ends a request that was taken from p.Dropped and will not be retried. All its parts end as Failed.
-func (p *Pipeline) Fail(r *Request, out *Output) {
-	firstReady := len(out.ToSubmit)
-	p.answer(r, &Answer{Code: flotillav1.Code_BUSY}, out)
-	p.finishStep(firstReady, out)
+func (p *Pipeline) Fail(now time.Time, r *Request, out *Output) {
+	p.HandleAnswer(now, r, &Answer{Code: flotillav1.Code_BUSY, Inconclusive: true}, out)
 }
 
-// readResults ends the request. It appends the parts that have ended to out, and returns those that must be sent again.
-func (r *Request) readResults(a *Answer, out *Output) (refusedItems []item) {
-	requestOutcome := r.outcome(a)
-	r.state = requestEnded
-	if requestOutcome == Done {
-		r.state = requestApplied
-	}
-	unreadFrame := a.Frame
-	firstEnded := len(out.EndedParts)
-	var trials endedTrials
-	for i := range r.items {
-		it := &r.items[i]
-		lastIndex := len(out.EndedParts)
-		out.EndedParts = append(out.EndedParts, EndedPart{})
-		endedPart := &out.EndedParts[lastIndex]
-		endedPart.Target = it.target
-		endedPart.Shard = r.Shards[0]
-		endedPart.Ops = it.ops
-		endedPart.IsRead = !r.IsWrite
-		endedPart.WasTrial = r.isTrial(it)
-		endedPart.number = it.number
-		endedPart.Outcome = requestOutcome
-		if r.spread {
-			endedPart.Shard = it.shard
+// readResults ends the commands of a request, except those that must be sent again. It appends their parts to out.
+func (r *Request) readResults(outcome Outcome, a *Answer, out *Output) {
+	unreadFrame, unreadResults := a.Frame, a.Response.GetResults()
+	// endedTrial is the latest command that has turned out to write.
+	var endedTrial *command
+	for _, c := range r.commands {
+		for part := range c.parts {
+			ended := EndedPart{
+				Target: part.Target, Shard: part.Shard, Ops: int32(part.Ops()), Outcome: outcome,
+				IsRead: !c.IsWrite || r.isTrial(c), WasTrial: r.isTrial(c), RanAsRun: r.translates(c),
+			}
+			switch ops := r.opsOf(c, part); {
+			case outcome != Done:
+			case r.framed:
+				ended.Results, ended.Outcome = out.decodeNext(&unreadFrame, ops)
+			default:
+				ended.Results, unreadResults = unreadResults[:ops], unreadResults[ops:]
+			}
+			switch {
+			case endedTrial != nil && (!r.isByShard || endedTrial.Shard == c.Shard):
+			case ended.Outcome == refused:
+				// A frame runs no later command of the shard either.
+				c.avoidsFrame = true
+				out.RefusedParts = append(out.RefusedParts, part.Target)
+			case r.isTrialEnd(c, ended.Results):
+				c.endTrial(out)
+				endedTrial = c
+			default:
+				c.state = commandEnded
+				out.EndedParts = append(out.EndedParts, ended)
+			}
 		}
-		switch {
-		case requestOutcome != Done:
-		case r.framed:
-			endedPart.Results, endedPart.Outcome = out.decodeNext(&unreadFrame, int(it.ops))
-		default:
-			endedPart.Results = a.Response.Results[it.first : it.first+it.ops]
-		}
-		if r.hasTrials && trials.voids(r, it, endedPart.Results, out) {
-			refusedItems = append(refusedItems, *it)
-			out.EndedParts = slices.Delete(out.EndedParts, lastIndex, lastIndex+1)
-			continue
-		}
-		if r.members != nil && refusedItems != nil && endedPart.Outcome != refused {
-			// A frame runs no command of a shard after it has refused one, and answerMembers relies on that.
-			out.EndedParts = slices.Delete(out.EndedParts, firstEnded, len(out.EndedParts))
-			return r.readResults(&Answer{Response: new(flotillav1.Response)}, out) // All parts end as Malformed.
-		}
-		if endedPart.Outcome == refused {
-			refusedItems = append(refusedItems, *it)
-			out.RefusedParts = append(out.RefusedParts, it.target)
-			out.EndedParts = slices.Delete(out.EndedParts, lastIndex, lastIndex+1)
+		if c.transaction != nil {
+			c.transaction.applied = c.state == commandEnded && outcome == Done
 		}
 	}
-	return refusedItems
 }
 
 // outcome returns the outcome of the request as a whole. If a frame is Done, each of its parts has its own outcome.

@@ -4,8 +4,8 @@
 // A [Pipeline] is a pure state machine. It has no lock, clock or goroutine, and it submits nothing itself. Sockets,
 // replies and memory belong to its caller, package resp.
 //
-//	MustWait(part)           reports whether earlier commands must end before Add
 //	Add(part)                queues the operations of a command
+//	AddTransaction(t)        queues those of a MULTI
 //	AddMessage()             gives a PUBLISH its position among the commands
 //	Flush(out)               ends a batch of commands, usually one read from the socket
 //	HandleAnswer(r, a, out)  handles the response to a request
@@ -17,50 +17,42 @@
 //   - A part ([Part]) holds operations of one command that take effect together. Only a transaction has several parts.
 //   - A Run is an operation that holds a Redis command for the leader to execute.
 //   - A trial is a script that is sent as a read, although it may turn out to write.
-//   - A wake-up is a command that can wake or notify other clients, such as LPUSH.
-//   - A request is crossing, or cross-shard, if one of its parts has keys in several shards.
 //   - The lane is the caller's connection to the cluster, to which it submits the requests.
-//   - A frame is a request that holds small commands for one Raft group in encoded form; see below.
+//   - A frame is a request that holds small commands for one Raft group in encoded form. The group runs the first commands of
+//     each shard, and may refuse the rest. Any other request takes effect as a whole or not at all.
 //   - A response is dropped if there is no memory for it. Its request has then had no effect, and can be sent again.
 //
 // # Guarantees
 //
-//   - Commands on the same key, or on keys with the same {tag}, take effect in the order in which they were added, even
-//     if some are sent again. To ensure that, each shard has at most one request in flight.
-//   - A command that can wake other clients takes effect after all earlier writes, or together with them.
-//   - A command that may use keys that it does not name keeps its order with all commands, except those of its own kind on
-//     other shards.
-//   - Each operation ends exactly once, provided that the caller answers each request in Output.ToSubmit, and retries or
+//   - A command with Part.IsOrdered takes effect after all earlier commands and before all later ones, or in one step with them.
+//     While one is in progress, the connection has one request in flight. Requests are strictly serializable, so the order
+//     also holds in backups and views.
+//   - Other commands keep their order on each shard, which has at most one request in flight.
+//   - Both hold if commands are sent again.
+//   - Each operation ends exactly once, provided that the caller answers each request in Output.ToSubmit, and submits or
 //     fails each request in [Pipeline.Dropped].
-//   - If a shard is down, all commands that are queued for it end within about one timeout.
-//
-// # The two forms of a request
-//
-// A frame holds small commands for one group as bytes. The group runs or refuses each of them separately. Any other
-// request holds operations, and succeeds or fails as a whole. A request keeps its form while it is being filled: a
-// command that does not fit a frame starts the next request.
+//   - If a shard is down, all commands that wait for it end within about one timeout.
 //
 // Commands are sent again in five cases:
 //
-//	the group refused them in a frame   one request per shard
-//	their request was invalid           one request per command, or per shard for a command such as MGET
-//	the response was too large to keep  the same request or one per command, once the caller has the memory
-//	a group offered a batch             one request of Runs, in the time that is left
-//	a trial has turned out to write     one write per shard
+//	the group refused them in a frame   as operations
+//	their request was invalid           in two halves, until the invalid command is alone
+//	the response was too large to keep  in pieces, once the caller has the memory
+//	other clients wrote their keys      with the commands on those keys apart
+//	a trial has turned out to write     from that script on
 //
 // # Where to look
 //
 //	part.go      what the caller adds
-//	order.go     which request a part joins, and which requests wait for each other
-//	request.go   what a request may hold
-//	combine.go   how the requests that wait for one shard travel as one
-//	offers.go    how a write across groups becomes Runs if its keys are in demand
-//	trials.go    how a script is tried as a read
-//	progress.go  which commands have ended
-//	messages.go  when a PUBLISH may be sent
-//	wakeups.go   which commands wait until earlier writes have taken effect
-//	roaming.go   which commands wait because of undeclared keys
-//	timeouts.go  how long a request may take
+//	command.go   what the pipeline keeps of it
+//	order.go     which commands may start
+//	plan.go      how many of them share a request, and in which form
+//	request.go   how a request is built
 //	answer.go    how a response ends parts
 //	resend.go    how commands are sent again
+//	hotkeys.go   which commands travel alone after a conflict
+//	skips.go     which commands fail because earlier ones have
+//	trials.go    how a script is tried as a read
+//	messages.go  when a PUBLISH may be sent
+//	timeouts.go  how long a request may take
 package pipeline

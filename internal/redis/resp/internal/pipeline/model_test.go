@@ -41,50 +41,44 @@ func TestOrder(t *testing.T) {
 	}
 	for _, event := range []string{
 		"frame", "refusal", "invalid request", "unmet condition", "timeout",
-		"no time left", "dropped frame", "dropped response", "split response", "retry with memory", "no memory",
-		"combined request", "combined frame", "combined across shards", "refusal in a combined frame", "translated part", "message",
-		"trial that only reads", "trial that ends early", "trial that ends early in a combined request", "trial in a write",
+		"no time left", "dropped frame", "dropped response", "retry with memory", "no memory",
+		"several shards in order", "several shards in a frame", "reads in a write", "translated part", "message", "skipped message",
+		"trial that only reads", "trial that ends early", "trial in a write", "skipped write", "conflict",
 	} {
 		if seedsRun == seeds && events[event] < seeds/20 {
 			t.Errorf("%q occurred only %d times in %d seeds", event, events[event], seeds)
 		}
 	}
-	// Only a frame for several shards whose response was dropped becomes a spread request.
-	if seedsRun == seeds && events["spread request"] == 0 {
-		t.Error("no spread request has occurred")
-	}
 }
 
-// command is a command of the simulated client. It is the Target.Slot of its parts.
-type command struct {
+// call is a command of the simulated client. It is the Target.Slot of its parts.
+type call struct {
 	// id is the position in the client's order, starting at 1.
-	id                   int
-	keys                 []string
-	write                bool
-	wakeup               string
-	mayPublish, hasWatch bool
+	id                                     int
+	keys                                   []string
+	write, isOrdered, mayPublish, hasWatch bool
 	// isTrial is true for a script that is tried as a read. The field write says what it turns out to do.
 	isTrial bool
 	// openOps counts the operations that have not ended.
-	openOps int
-	// message is set if the command is a message.
-	message Message
-	// isInBulk is true if the command was in progress during a bulk load or a timeout.
-	isInBulk bool
+	openOps   int
+	isMessage bool
+	message   Message
+	// mustFail is true for a write or a message that was waiting when an earlier write failed.
+	mustFail bool
 }
 
-// waitsFor reports whether c must not take effect before an earlier command, whatever their keys.
-func (c *command) waitsFor(earlier *command) bool {
-	switch {
-	case c.wakeup == "":
-		return false
-	case earlier.message != 0:
-		return c.mayPublish || !c.isInBulk
-	case earlier.wakeup != "":
-		return earlier.wakeup != c.wakeup && !c.isInBulk
+// waitsFor reports whether c must not take effect before an earlier command.
+func (c *call) waitsFor(earlier *call) bool {
+	if earlier.isMessage {
+		return c.mayPublish
 	}
-	return earlier.write
+	hasShardOf := func(key string) bool {
+		return slices.ContainsFunc(c.keys, func(own string) bool { return shardOf(own) == shardOf(key) })
+	}
+	return c.isOrdered || earlier.isOrdered || slices.ContainsFunc(earlier.keys, hasShardOf)
 }
+
+func (c *call) isOrderedWrite() bool { return c.isOrdered && (c.write || c.isTrial) }
 
 // observation records that a read has seen the write with the ID writeID, or no write if writeID is 0.
 type observation struct {
@@ -102,11 +96,13 @@ type model struct {
 	hasFaults bool
 	// keyCount is low in some seeds, so that many commands wait for the same shards.
 	keyCount int
-	now      time.Time
-	p        *Pipeline
-	out      Output
+	// orderedPercent is the share of commands with Part.IsOrdered. If it is 0, no command has keys in several shards either.
+	orderedPercent int
+	now            time.Time
+	p              *Pipeline
+	out            Output
 
-	commands []*command
+	commands []*call
 	inFlight []submitted
 	// writes lists for each key the IDs of the commands that have written it, in the order of their effects.
 	writes map[string][]int
@@ -126,9 +122,10 @@ type submitted struct {
 func newModel(t *testing.T, seed uint64, events map[string]int) *model {
 	return &model{
 		t: t, random: rand.New(rand.NewPCG(seed, 0)), events: events, hasFaults: seed%3 > 0, now: time.Unix(1e9, 0),
-		keyCount: []int{3, 3, 5, modelKeys, modelKeys}[seed%5],
-		p:        newTestPipeline(modelTimeout),
-		writes:   make(map[string][]int), downSince: make(map[shardmap.ShardID]time.Time),
+		keyCount:       []int{3, 3, 5, modelKeys, modelKeys}[seed%5],
+		orderedPercent: []int{0, 0, 10, 100, 100, 100, 100}[seed%7],
+		p:              newTestPipeline(modelTimeout),
+		writes:         make(map[string][]int), downSince: make(map[shardmap.ShardID]time.Time),
 	}
 }
 
@@ -163,9 +160,6 @@ func (m *model) run() {
 			m.sendMessage()
 		default:
 			m.addCommand()
-			if m.p.Ops() >= bulkWakeupOps {
-				m.noteBulk()
-			}
 		}
 	}
 	m.flush()
@@ -176,21 +170,19 @@ func (m *model) run() {
 	m.checkEnd()
 }
 
-func (m *model) noteBulk() {
-	for _, c := range m.commands {
-		c.isInBulk = true
-	}
-}
-
 // sendMessage sends a message that is due, and reports whether there was one.
 func (m *model) sendMessage() bool {
 	for i, c := range m.commands {
-		if c.message == 0 || c.openOps == 0 || !m.p.IsDue(c.message) {
+		if !c.isMessage || c.openOps == 0 || !m.p.IsDue(c.message) {
 			continue
 		}
-		if slices.ContainsFunc(m.commands[:i], func(earlier *command) bool { return earlier.openOps > 0 }) {
+		if slices.ContainsFunc(m.commands[:i], func(earlier *call) bool { return earlier.openOps > 0 }) {
 			m.t.Fatalf("message %d is due before all earlier commands have ended", c.id)
 		}
+		if c.message.IsSkipped() != c.mustFail {
+			m.t.Fatalf("message %d follows a failed write: %t, but is skipped: %t", c.id, c.mustFail, c.message.IsSkipped())
+		}
+		m.countIf("skipped message", c.mustFail)
 		m.events["message"]++
 		c.openOps = 0
 		m.p.EndMessage(c.message, &m.out)
@@ -202,7 +194,7 @@ func (m *model) sendMessage() bool {
 
 // asRun is Options.AsRun for the operations of the model.
 func asRun(_ Shape, ops []*flotillav1.Op) *flotillav1.Op {
-	c := command{write: ops[0].GetPut() != nil}
+	c := call{write: ops[0].GetPut() != nil}
 	c.id, _ = strconv.Atoi(string(ops[0].GetPut().GetValue()))
 	for _, op := range ops {
 		c.keys = append(c.keys, string(OnlyKey(op)))
@@ -224,61 +216,47 @@ func groupOf(shard shardmap.ShardID) raft.GroupID { return raft.GroupID(1 + shar
 // addCommand adds a message or a random command: operations, a Run or a transaction, on one to three keys.
 func (m *model) addCommand() {
 	if m.oneIn(25) {
-		m.commands = append(m.commands, &command{id: len(m.commands) + 1, openOps: 1, message: m.p.AddMessage()})
+		m.commands = append(m.commands, &call{id: len(m.commands) + 1, openOps: 1, isMessage: true, message: m.p.AddMessage(Arrival{ReceivedAt: m.now})})
 		return
 	}
-	c := &command{id: len(m.commands) + 1, write: m.oneIn(2)}
+	c := &call{id: len(m.commands) + 1, write: m.oneIn(2), isOrdered: m.random.IntN(100) < m.orderedPercent}
 	var shards []shardmap.ShardID
-	for _, i := range m.random.Perm(m.keyCount)[:max(1, m.random.IntN(8)-4)] {
+	for _, i := range m.random.Perm(m.keyCount)[:max(1, min(m.orderedPercent, m.random.IntN(8)-4))] {
 		key := fmt.Sprint("key", i)
 		c.keys = append(c.keys, key)
 		shards = append(shards, shardOf(key))
 	}
 	shards = DistinctShards(shards)
-	part := Part{Shard: shards[0], OtherShards: shards[1:], IsWrite: c.write, IsRun: m.oneIn(2), Bytes: 1, Target: Target{Slot: c}}
+	part := Part{Shard: shards[0], OtherShards: shards[1:], IsWrite: c.write, IsOrdered: c.isOrdered, IsRun: m.oneIn(2), Bytes: 1, Target: Target{Slot: c}}
 	ops := c.operations(part.IsRun)
 	part.Op = ops[0]
 	part.MoreOps = ops[1:]
 	c.openOps = len(ops)
-	if c.write {
-		part.Wakeup = []string{"", "", "lpush", "eval"}[m.random.IntN(4)]
-		part.MayPublish = part.Wakeup == "eval"
-		c.mayPublish = part.MayPublish
-	}
+	c.mayPublish = c.write && part.IsRun && m.oneIn(2)
+	part.MayPublish = c.mayPublish
+	m.commands = append(m.commands, c)
 	if m.oneIn(10) {
-		c.wakeup = part.Wakeup
-		m.commands = append(m.commands, c)
-		r := m.p.NewTransaction(part.IsRun)
-		r.Append(&part)
-		if m.oneIn(2) {
-			c.hasWatch = true
-			r.Message.Compares = []*flotillav1.Compare{{Key: []byte(c.keys[0])}}
+		t := &Transaction{IsRun: part.IsRun}
+		t.Append(&part)
+		if c.hasWatch = m.oneIn(2); c.hasWatch {
+			t.Compares = []*flotillav1.Compare{{Key: []byte(c.keys[0])}}
 		}
-		m.p.AddTransaction(r, shards, c.wakeup, "" /* roams */, Arrival{ReceivedAt: m.now})
+		m.p.AddTransaction(t, shards, Arrival{ReceivedAt: m.now})
 		return
 	}
-	if part.Wakeup == "eval" && part.IsRun && !m.oneIn(4) {
+	if c.mayPublish && !m.oneIn(4) {
 		part.IsTrial, c.isTrial = true, true
 		part.Op.GetRun().IsTrial, part.Op.GetRun().Reads = true, true
 		c.write = m.oneIn(2)
 	}
-	for _, shard := range shards {
-		part.Groups = append(part.Groups, groupOf(shard))
-	}
 	if part.FitsFrame() && !m.oneIn(8) {
 		part.FrameGroup = groupOf(part.Shard)
 	}
-	c.wakeup = m.p.wakeups.kindOf(&part)
-	isOpenWakeup := func(earlier *command) bool { return earlier.openOps > 0 && earlier.wakeup != "" }
-	if c.wakeup != part.Wakeup && !slices.ContainsFunc(m.commands, isOpenWakeup) {
-		m.t.Fatalf("write %d counts as %s, although all wake-ups have ended", c.id, c.wakeup)
-	}
-	m.commands = append(m.commands, c)
 	m.p.Add(&part, Arrival{ReceivedAt: m.now})
 }
 
 // operations returns one operation per key, or a single Run for all keys. A write stores the command's ID.
-func (c *command) operations(asRun bool) (ops []*flotillav1.Op) {
+func (c *call) operations(asRun bool) (ops []*flotillav1.Op) {
 	id := []byte(strconv.Itoa(c.id))
 	run := &flotillav1.Run{Args: [][]byte{id}, Reads: !c.write, Quick: true}
 	for i, key := range c.keys {
@@ -311,46 +289,59 @@ func (m *model) takeOutput() {
 
 // checkTimeout checks the timeout of a request that has just become ready.
 func (m *model) checkTimeout(r *Request) {
-	if r.members != nil {
-		for _, member := range r.members {
-			m.checkTimeout(&Request{Shards: r.Shards, Timeout: r.Timeout, lastArrivedAt: member.lastArrivedAt})
+	for _, c := range r.commands {
+		receivedAt := c.arrival.ReceivedAt
+		if !receivedAt.Before(m.lastTimeout) && r.Timeout != modelTimeout && !c.Target.Slot.(*call).mustFail {
+			m.t.Fatalf("a command that arrived after the last timeout got %v, want %v", r.Timeout, modelTimeout)
 		}
-		return
-	}
-	if !r.lastArrivedAt.Before(m.lastTimeout) && r.Timeout != modelTimeout {
-		m.t.Fatalf("a request that arrived after the last timeout got %v, want %v", r.Timeout, modelTimeout)
-	}
-	for _, shard := range r.Shards {
-		if timedOutAt, isDown := m.downSince[shard]; isDown && timedOutAt.Sub(r.lastArrivedAt) >= modelTimeout && r.Timeout > 0 {
-			m.t.Fatalf("a request that has waited %v for shard %d got another %v", timedOutAt.Sub(r.lastArrivedAt), shard, r.Timeout)
+		if timedOutAt, isDown := m.downSince[c.Shard]; isDown && timedOutAt.Sub(receivedAt) >= modelTimeout && r.Timeout > 0 {
+			m.t.Fatalf("a command that has waited %v for shard %d got another %v", timedOutAt.Sub(receivedAt), c.Shard, r.Timeout)
 		}
 	}
 }
 
 // submit checks that a request may be in flight now, and records that it is.
 func (m *model) submit(r *Request) {
-	for _, other := range m.inFlight {
-		if slices.ContainsFunc(r.Shards, func(s shardmap.ShardID) bool { return slices.Contains(other.request.Shards, s) }) {
-			m.t.Fatalf("requests on the shards %v and %v are in flight together", r.Shards, other.request.Shards)
-		}
+	m.inFlight = append(m.inFlight, submitted{r, r.Ops})
+	if r.Timeout == 0 {
+		return
 	}
-	m.countIf("combined request", r.members != nil && !r.framed)
-	m.countIf("combined frame", r.members != nil && r.framed)
-	m.countIf("combined across shards", r.members != nil && len(r.Shards) > 1)
-	for i, it := range r.items {
-		c := it.target.Slot.(*command)
-		if c.hasWatch != (len(r.Message.Compares) > 0) {
-			m.t.Fatalf("command %d has a condition: %v, but its request has %d", c.id, c.hasWatch, len(r.Message.Compares))
+	m.countIf("several shards in order", r.isCrossShard && len(r.commands) > 1)
+	m.countIf("several shards in a frame", r.framed && len(r.Shards) > 1)
+	m.countIf("reads in a write", r.LoggedBytes > 0)
+	for i, carried := range r.commands {
+		c := carried.Target.Slot.(*call)
+		if c.hasWatch != (len(r.Message.Compares) > 0) || c.mustFail {
+			m.t.Fatalf("command %+v is in a request with %d conditions", *c, len(r.Message.Compares))
 		}
 		for _, earlier := range m.commands[:c.id-1] {
 			// A frame keeps the order only within a shard.
-			isEarlier := func(other item) bool { return other.target.Slot == earlier && (!r.framed || other.shard == it.shard) }
-			if earlier.openOps > 0 && c.waitsFor(earlier) && !slices.ContainsFunc(r.items[:i], isEarlier) {
-				m.t.Fatalf("wake-up %d (%s) was submitted before command %d (%q) had ended", c.id, c.wakeup, earlier.id, earlier.wakeup)
+			isEarlier := func(other *command) bool {
+				return other.Target.Slot == earlier && (!r.framed || other.Shard == carried.Shard)
+			}
+			if earlier.openOps > 0 && c.waitsFor(earlier) && !slices.ContainsFunc(r.commands[:i], isEarlier) && !m.isFailing(earlier) {
+				m.t.Fatalf("command %+v was submitted before command %+v had ended", *c, *earlier)
 			}
 		}
 	}
-	m.inFlight = append(m.inFlight, submitted{r, r.Ops})
+}
+
+// isFailing reports whether a command is in a request without time, and no later one has to fail with it.
+func (m *model) isFailing(c *call) bool {
+	return !c.isOrdered && slices.ContainsFunc(m.inFlight, func(s submitted) bool {
+		return s.request.Timeout == 0 && slices.ContainsFunc(s.request.commands, func(other *command) bool { return other.Target.Slot == c })
+	})
+}
+
+// noteFailure follows the failure of a request for a reason that may pass.
+func (m *model) noteFailure(r *Request) {
+	for _, carried := range r.commands {
+		failed := carried.Target.Slot.(*call)
+		m.countIf("skipped write", failed.mustFail)
+		for _, later := range m.commands[failed.id:] {
+			later.mustFail = later.mustFail || (failed.isOrderedWrite() && (later.isOrderedWrite() || later.isMessage))
+		}
+	}
 }
 
 // resumeOne retries or fails the first request that waits for memory, if there is one.
@@ -360,7 +351,7 @@ func (m *model) resumeOne() {
 	}
 	r := m.p.Dropped.Pop()
 	for _, other := range m.p.Dropped.requests {
-		if first, later := r.Slot(0).(*command), other.Slot(0).(*command); later.id < first.id {
+		if first, later := r.Slot(0).(*call), other.Slot(0).(*call); later.id < first.id {
 			m.t.Fatalf("command %d got memory before command %d", first.id, later.id)
 		}
 	}
@@ -368,7 +359,8 @@ func (m *model) resumeOne() {
 		m.t.Fatalf("a request that waits for memory needs %d bytes and is a frame: %v; want more than 0 bytes and no frame", r.DroppedBytes, r.IsFrame())
 	}
 	if m.fault("no memory", 5) {
-		m.p.Fail(r, &m.out)
+		m.noteFailure(r)
+		m.p.Fail(m.now, r, &m.out)
 		m.takeOutput()
 		return
 	}
@@ -387,27 +379,16 @@ func (m *model) answerOne() {
 	if r.Ops != ops {
 		m.t.Fatalf("a request has grown from %d to %d operations after it was submitted", ops, r.Ops)
 	}
-	memberParts := 0
-	for _, member := range r.members {
-		memberParts += member.PartCount()
-	}
-	if memberParts > r.PartCount() {
-		m.t.Fatalf("the members of a request have grown from %d to %d parts after it was submitted", r.PartCount(), memberParts)
-	}
 	a := m.answer(r)
-	a.Sharding = shardmap.Sharding{Shards: modelShards}
+	if IsRetryTimeout(a.Code) && !a.Inconclusive {
+		m.noteFailure(r)
+	}
 	if r.Timeout > 0 && !a.Inconclusive && !IsRetryTimeout(a.Code) {
 		for _, shard := range r.Shards {
 			delete(m.downSince, shard)
 		}
 	}
-	isCombined := r.members != nil
 	m.p.HandleAnswer(m.now, r, &a, &m.out)
-	m.countIf("refusal in a combined frame", isCombined && len(m.out.RefusedParts) > 0)
-	m.countIf("trial that ends early in a combined request", isCombined && len(m.out.EndedTrials) > 0)
-	if a.DroppedBytes > 0 && r.Ended() {
-		m.events["split response"]++
-	}
 	m.takeOutput()
 }
 
@@ -424,20 +405,25 @@ func (m *model) answer(r *Request) Answer {
 		}
 		m.now = m.now.Add(r.Timeout)
 		m.lastTimeout = m.now
-		m.noteBulk()
-		if !r.isCrossShard() {
+		if !r.isCrossShard {
 			for _, shard := range r.Shards {
 				m.downSince[shard] = m.now
 			}
 		}
 		return Answer{Code: flotillav1.Code_UNKNOWN}
+	case r.Message.Divisible && m.fault("conflict", 3):
+		if r.IsWrite {
+			return Answer{Code: flotillav1.Code_INVALID, HasConflict: true}
+		}
+		changed := &flotillav1.Response{Code: flotillav1.Code_BUSY, Parts: []*flotillav1.TxnAnswer{{Shard: uint64(r.Shards[0])}}}
+		return Answer{Code: changed.Code, Response: changed, Inconclusive: true}
 	case m.fault("invalid request", 8):
 		return Answer{Code: flotillav1.Code_INVALID}
 	case m.fault("dropped response", 8):
 		if r.IsFrame() {
 			m.events["dropped frame"]++
 		}
-		return Answer{Code: flotillav1.Code_BUSY, Inconclusive: true, DroppedBytes: 1 << 20, KeepTogether: m.oneIn(2)}
+		return Answer{Code: flotillav1.Code_BUSY, Inconclusive: true, DroppedBytes: 1 << 20, PieceBytes: 1 << (20 - m.random.IntN(3))}
 	case len(r.Message.Compares) > 0 && m.fault("unmet condition", 3):
 		return Answer{Response: new(flotillav1.Response)}
 	}
@@ -448,9 +434,6 @@ func (m *model) answer(r *Request) Answer {
 // execute runs a message as a group would.
 func (m *model) execute(message *flotillav1.Request) *flotillav1.Response {
 	response := &flotillav1.Response{Compared: true, Results: m.apply(message.Ops, slices.ContainsFunc(message.Ops, wire.IsWrite))}
-	if message.Spread {
-		m.events["spread request"]++
-	}
 	if len(message.Frame) == 0 {
 		return response
 	}
@@ -516,7 +499,7 @@ func (m *model) apply(ops []*flotillav1.Op, isWrite bool) (results []*flotillav1
 
 // checkEnded checks that a part has ended only once, and has received its own results.
 func (m *model) checkEnded(end EndedPart) {
-	c := end.Target.Slot.(*command)
+	c := end.Target.Slot.(*call)
 	c.openOps -= int(end.Ops)
 	failedWithoutFault := end.Outcome != Done && !m.hasFaults
 	if c.openOps < 0 || end.Outcome == Malformed || failedWithoutFault {
@@ -565,11 +548,7 @@ func (m *model) checkEnd() {
 			m.t.Fatalf("read %d of %s saw write %d, want %d", read.reader, read.key, read.writeID, want)
 		}
 	}
-	p, w := m.p, &m.p.wakeups
-	if p.Ops() != 0 || p.StartedCount() != 0 || len(p.tails) != 0 || p.lastCrossing != nil {
-		m.t.Fatalf("%d operations, %d requests and %d queues are left", p.Ops(), p.StartedCount(), len(p.tails))
-	}
-	if len(w.held)+len(w.tags)+len(p.progress.commands) != 0 {
-		m.t.Fatalf("wake-ups are left: %+v", *w)
+	if p := m.p; p.Ops()+p.StartedCount()+p.orderedCount+len(p.commands) != 0 || slices.Max(append(p.busy, 0)) != 0 {
+		m.t.Fatalf("%d operations, %d requests and the busy shards %b are left", p.Ops(), p.StartedCount(), p.busy)
 	}
 }

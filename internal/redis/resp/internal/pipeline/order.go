@@ -1,11 +1,11 @@
 package pipeline
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -22,288 +22,183 @@ type Options struct {
 	// ReserveLogged reserves memory for the response to a write that carries reads, which cannot be dropped and fetched
 	// again. If it returns false, the reads travel separately.
 	ReserveLogged func(bytes int) bool
+	// GuessValueBytes returns the expected size of a value in a response.
+	GuessValueBytes func() int
 	// AsRun returns a Run (a Redis command for the leader to execute) that does the same as the operations and conditions of
 	// a part. It must not keep the slice.
 	AsRun func(Shape, []*flotillav1.Op) *flotillav1.Op
 }
 
-// Pipeline batches the commands of a Redis connection into requests, and decides when each request may be submitted.
-// Commands are added as parts: a part holds operations of one command. A Pipeline is not safe for concurrent use.
+// Pipeline batches the commands of a Redis connection into requests, and decides when each request may be submitted. It is not
+// safe for concurrent use.
 //
-// A request waits for its predecessor on each of its shards. Later parts are merged into a waiting request, so that a
-// long pipeline needs few requests. There is no deadlock, because all shards have their requests in the same order.
-//
-// Small parts that need not wait share a request, called a frame, with other parts for the same Raft group, regardless of
-// their shards. So one read from the socket produces one frame per group.
-//
-// A wake-up is a command that can wake other clients, such as LPUSH. It is held outside the queues until earlier writes have
-// ended; see wakeups.go. A crossing is a request with a command whose keys are in several shards.
+// While any command needs the order of the whole connection, one request is in flight at a time, with the first commands that
+// wait. Otherwise that rule holds for each shard, and the shards of one Raft group may share a frame.
 type Pipeline struct {
 	// Dropped holds the requests that wait for memory.
 	Dropped DroppedQueue
 
 	options  Options
 	timeouts timeouts
-	wakeups  wakeups
-	roaming  roaming
-	progress progress
-	// tails holds the last request of each shard that has any.
-	tails map[shardmap.ShardID]tail
-	// awaitingFlush lists the requests that wait only for the next Flush.
-	awaitingFlush []*Request
-	// joinable holds the unsubmitted requests that parts on other shards may still join.
-	joinable map[frameKey]*Request
-	// lastCrossing is the latest cross-shard request, until it ends.
-	lastCrossing *Request
-	// crossingCount counts the cross-shard requests so far.
-	crossingCount uint64
-	ops           int
-	started       int
-	// spare holds requests for reuse.
-	spare []*Request
+	hotKeys  hotKeys
+	// commands has all that have not ended, in their order.
+	commands   []*command
+	lastNumber uint64
+	ops        int
+	// orderedCount counts the commands for which needsOrder is true.
+	orderedCount int
+	started      int
+	// busy has the shards of the requests that startByShard has started.
+	busy shardSet
+	// writeFailedAt is when an ordered write has last failed; see skips.go.
+	writeFailedAt time.Time
+
+	scratch scratch
 }
+
+// scratch is memory that a pipeline uses again.
+type scratch struct {
+	waiting  []*command
+	frames   map[frameKey]*Request
+	commands []*command
+	requests []*Request
+}
+
+// commandsKept is the number of commands for which an idle pipeline keeps memory.
+const commandsKept = 64
 
 // New returns an empty pipeline.
 func New(options Options) *Pipeline {
-	return &Pipeline{
-		options:  options,
-		timeouts: timeouts{fullTimeout: options.Timeout},
-		tails:    make(map[shardmap.ShardID]tail),
-		joinable: make(map[frameKey]*Request),
-	}
+	return &Pipeline{options: options, timeouts: timeouts{fullTimeout: options.Timeout}, scratch: scratch{frames: make(map[frameKey]*Request)}}
 }
 
 // Ops returns the number of operations that have been added and have not ended.
 func (p *Pipeline) Ops() int { return p.ops }
 
-// StartedCount returns the number of requests that no longer wait for a predecessor and have not ended. It includes those
-// in p.Dropped.
+// StartedCount returns the number of requests that have not ended. It includes those in p.Dropped.
 func (p *Pipeline) StartedCount() int { return p.started }
 
-// frameKey is what the parts in a frame have in common.
-type frameKey struct {
-	group             raft.GroupID
-	write, run, trial bool
-}
-
-// tail is the last request on a shard.
-type tail struct {
-	// request is nil if the shard has no request.
-	request *Request
-	// index is the position of the shard in request.Shards.
-	index int
-	// crossingNumber is the value of Pipeline.crossingCount when a cross-shard request was last queued on the shard.
-	crossingNumber uint64
-}
-
-// extend queues r behind t and returns the new tail. It must be called once for each of r.Shards, in order.
-func (t tail) extend(r *Request) tail {
-	if t.request != nil {
-		t.request.next[t.index] = r
-		r.blockers++
-	}
-	t.request = r
-	t.index = len(r.next)
-	r.next = append(r.next, nil)
-	return t
-}
-
-// Add queues a part, for which MustWait must be false. Afterwards the caller may reuse the Part. It may reuse the part's
-// operations only if Add has set part.Copied.
+// Add queues a command. Afterwards the caller may reuse the Part, but not its operations.
 func (p *Pipeline) Add(part *Part, arrival Arrival) {
-	part.Wakeup = p.wakeups.kindOf(part)
-	number := p.beginCommand(part, part.Ops())
-	if !p.hold(part, nil /* transaction */, arrival) {
-		p.merge(part, number, arrival)
+	c := p.newCommand()
+	c.Part, c.kind, c.ops = *part, kindOf(part), part.Ops()
+	p.add(c, arrival)
+}
+
+// AddTransaction queues a transaction that has at least one part. shards lists the shards of all its keys in ascending order.
+func (p *Pipeline) AddTransaction(t *Transaction, shards []shardmap.ShardID, arrival Arrival) {
+	c := p.newCommand()
+	t.sumUp(c, shards)
+	p.add(c, arrival)
+}
+
+func (p *Pipeline) newCommand() *command {
+	spare := p.scratch.commands
+	if len(spare) == 0 {
+		return new(command)
+	}
+	p.scratch.commands = spare[:len(spare)-1]
+	return spare[len(spare)-1]
+}
+
+func (p *Pipeline) add(c *command, arrival Arrival) {
+	p.lastNumber++
+	c.number, c.arrival = p.lastNumber, arrival
+	c.isHot = p.hotKeys.has(c)
+	c.isSkipped = c.mayBeSkipped() && p.FollowsFailedWrite(arrival.ReceivedAt)
+	p.commands = append(p.commands, c)
+	p.ops += c.ops
+	if c.needsOrder() {
+		p.orderedCount++
 	}
 }
 
-// AddTransaction queues a request from NewTransaction. It must have at least one part. shards lists the shards of all
-// its keys in ascending order. For wakeup and roams, see Part.
-func (p *Pipeline) AddTransaction(r *Request, shards []shardmap.ShardID, wakeup, roams string, arrival Arrival) {
-	whole := Part{Shard: shards[0], OtherShards: shards[1:], IsWrite: r.IsWrite, Wakeup: wakeup, Roams: roams, MayPublish: r.mayPublish}
-	number := p.beginCommand(&whole, r.Ops)
-	for i := range r.items {
-		r.items[i].number = number
-	}
-	r.Shards = shards
-	r.staysApart = r.staysApart || len(r.Message.Compares) > 0
-	r.isWakeup = wakeup != ""
-	if r.isWakeup {
-		p.wakeups.key = nil
-	}
-	if !p.hold(&whole, r, arrival) {
-		p.enqueue(r, arrival)
-	}
-}
-
-// beginCommand counts a part or a transaction, and returns its number.
-func (p *Pipeline) beginCommand(part *Part, ops int) uint64 {
-	p.roaming.record(part, p.progress.last()+1)
-	c := classWrite
-	switch {
-	case part.Wakeup != "":
-		c = classWakeup
-	case !part.IsWrite:
-		return p.begin(classRead, ops)
-	}
-	number := p.begin(c, ops)
-	p.wakeups.recordWrite(part, number)
-	return number
-}
-
-func (p *Pipeline) begin(c class, ops int) (number uint64) {
-	number = p.progress.begin(c, ops)
-	p.ops += ops
-	if p.ops >= bulkWakeupOps {
-		p.wakeups.lastInBulk = number
-	}
-	return number
-}
-
-// Flush appends to out.ToSubmit the requests that were created since the last Flush and have no predecessor.
-func (p *Pipeline) Flush(out *Output) {
-	firstReady := len(out.ToSubmit)
-	p.releaseHeld() // A bulk load may have begun.
-	p.wakeups.gather()
-	clear(p.joinable)
-	p.startAwaiting(0, out)
-	p.combineAll(out.ToSubmit[firstReady:])
-}
-
-// merge adds a part to the last request on its shards if possible, and otherwise to a new request.
-func (p *Pipeline) merge(part *Part, number uint64, arrival Arrival) {
-	if len(part.OtherShards) > 0 {
-		p.mergeCrossing(part, number, arrival)
-		return
-	}
-	r := p.tails[part.Shard].request
-	isShardIdle := r == nil
-	key := frameKey{part.FrameGroup, part.IsWrite, part.IsRun, part.IsTrial}
-	if isShardIdle && part.FrameGroup != 0 {
-		r = p.joinable[key]
-	}
-	if r != nil && r.acceptsSingleShard(part, isShardIdle) {
-		r.add(part, number)
-		r.lastArrivedAt = arrival.ReceivedAt
-		if isShardIdle {
-			r.Shards = append(r.Shards, part.Shard)
-			r.spread = true
-			p.tails[part.Shard] = tail{}.extend(r)
-		}
-		return
-	}
-	r = p.reuseRequest(part.travelsAsWrite(), part.IsRun)
-	r.isWakeup = part.Wakeup != ""
-	r.group = part.FrameGroup
-	r.framed = part.FrameGroup != 0
-	r.Shards = append(r.Shards, part.Shard)
-	r.add(part, number)
-	p.enqueue(r, arrival)
-	// Shards share a request only if none has timed out. Otherwise their remaining timeouts may differ.
-	if isShardIdle && part.FrameGroup != 0 && len(p.timeouts.lastTimeouts) == 0 {
-		p.joinable[key] = r
-	}
-}
-
-// mergeCrossing is merge for a part with keys in several shards. The part joins the last cross-shard request if that
-// keeps the order in each shard, and makes no command wait for a group that it does not need.
-func (p *Pipeline) mergeCrossing(part *Part, number uint64, arrival Arrival) {
-	shards := append([]shardmap.ShardID{part.Shard}, part.OtherShards...)
-	r := p.lastCrossing
-	isUnsent := r != nil && r.blockers > 0
-	if canJoin := isUnsent && r.accepts(part) && p.mayJoin(r, shards, part.Groups); !canJoin {
-		r = p.newRequest(part.travelsAsWrite(), part.IsRun)
-		r.isWakeup = part.Wakeup != ""
-		r.Shards = shards
-		r.groups = part.Groups
-		r.add(part, number)
-		p.enqueue(r, arrival)
-		return
-	}
-	r.add(part, number)
-	r.lastArrivedAt = arrival.ReceivedAt
-	for _, shard := range shards {
-		if p.tails[shard].crossingNumber != p.crossingCount {
-			r.Shards = append(r.Shards, shard)
-			p.link(shard, r)
-		}
-	}
-}
-
-// mayJoin reports whether a part on the given shards and groups may join r, the last cross-shard request.
-func (p *Pipeline) mayJoin(r *Request, shards []shardmap.ShardID, groups []raft.GroupID) bool {
-	for _, shard := range shards {
-		if t := p.tails[shard]; t.crossingNumber == p.crossingCount && t.request != r {
-			// Other commands were queued on this shard after r.
+// removeEnded forgets the commands that have ended.
+func (p *Pipeline) removeEnded() {
+	p.commands = slices.DeleteFunc(p.commands, func(c *command) bool {
+		if c.state != commandEnded {
 			return false
 		}
-	}
-	return len(groups) > 0 && !slices.ContainsFunc(groups, func(g raft.GroupID) bool { return !slices.Contains(r.groups, g) })
-}
-
-// enqueue makes a request the last one on its shards.
-func (p *Pipeline) enqueue(r *Request, arrival Arrival) {
-	r.ArrivedAt = arrival.Start()
-	r.lastArrivedAt = arrival.ReceivedAt
-	r.Message.Shard = uint64(r.Shards[0])
-	if r.isCrossShard() {
-		p.lastCrossing = r
-		p.crossingCount++
-	}
-	for _, shard := range r.Shards {
-		p.link(shard, r)
-	}
-	if r.blockers == 0 {
-		r.blockers = 1
-		p.awaitingFlush = append(p.awaitingFlush, r)
+		p.ops -= c.ops
+		if c.needsOrder() {
+			p.orderedCount--
+		}
+		if len(p.scratch.commands) < commandsKept {
+			*c = command{}
+			p.scratch.commands = append(p.scratch.commands, c)
+		}
+		return true
+	})
+	if len(p.commands) == 0 && cap(p.commands) > 2*commandsKept {
+		p.commands, p.scratch.waiting = nil, nil
 	}
 }
 
-// link appends a request to the queue of a shard.
-func (p *Pipeline) link(shard shardmap.ShardID, r *Request) {
-	t := p.tails[shard].extend(r)
-	if r.isCrossShard() {
-		t.crossingNumber = p.crossingCount
+// Flush appends to out.ToSubmit the requests that can start now.
+func (p *Pipeline) Flush(out *Output) {
+	p.startFailing(out)
+	switch {
+	case p.orderedCount == 0:
+		p.startByShard(out)
+	case p.started == 0:
+		p.startInOrder(out)
 	}
-	p.tails[shard] = t
+	clear(p.scratch.waiting)
 }
 
-// startAwaiting starts the requests in p.awaitingFlush[first:].
-func (p *Pipeline) startAwaiting(first int, out *Output) {
-	for _, r := range p.awaitingFlush[first:] {
-		p.unblock(r, out)
+// waiting returns the commands that are not in flight, and wait neither for a message nor for a busy shard.
+func (p *Pipeline) waiting() []*command {
+	waiting, isBehindMessage := p.scratch.waiting[:0], false
+	for _, c := range p.commands {
+		if isBehindMessage && p.waitsForMessages(c) {
+			break
+		}
+		if c.kind == kindMessage {
+			isBehindMessage = true
+		} else if c.state == commandWaiting && !p.busy.has(c.Shard) {
+			waiting = append(waiting, c)
+		}
 	}
-	p.awaitingFlush = slices.Delete(p.awaitingFlush, first, len(p.awaitingFlush))
+	p.scratch.waiting = waiting
+	return waiting
 }
 
-// unblock removes one dependency of a request. If none is left, the request starts, unless it is in flight already.
-func (p *Pipeline) unblock(r *Request, out *Output) {
-	r.blockers--
-	if r.blockers > 0 {
-		return
-	}
-	p.started++
-	if !r.isCarried {
+// startInOrder starts one request with the first commands.
+func (p *Pipeline) startInOrder(out *Output) {
+	if waiting := p.waiting(); len(waiting) > 0 {
+		plan := p.planRequest(waiting)
+		r := p.newRequest(&plan)
+		r.carry(plan.commands)
 		p.start(r, out)
 	}
 }
 
-// timeoutOf returns the timeout that a request gets if it starts now.
-func (p *Pipeline) timeoutOf(r *Request) time.Duration {
-	timeout := p.timeouts.timeLeft(r.Shards, r.isCrossShard(), r.lastArrivedAt, p.ops >= bulkOps)
-	if r.timeLeft > 0 {
-		timeout = min(timeout, r.timeLeft)
+// startByShard starts the first commands of each shard that has no request in flight.
+func (p *Pipeline) startByShard(out *Output) {
+	waiting := p.waiting()
+	slices.SortStableFunc(waiting, func(a, b *command) int { return cmp.Compare(a.Shard, b.Shard) })
+	for len(waiting) > 0 {
+		onShard := leading(waiting, isOnSameShard)
+		waiting = waiting[len(onShard):]
+		plan := p.planRequest(onShard)
+		r := p.scratch.frames[plan.frameKey]
+		if r == nil || !r.hasRoomFor(&plan, p.options.GuessValueBytes()) {
+			r = p.newRequest(&plan)
+			r.isByShard = true
+			p.start(r, out)
+			if plan.mayShareFrame() && len(waiting) > 0 {
+				p.scratch.frames[plan.frameKey] = r
+			}
+		}
+		r.carry(plan.commands)
+		p.busy.set(onShard[0].Shard, true)
 	}
-	if r.isWakeup {
-		return min(timeout, p.timeouts.leftForWakeup(r.lastArrivedAt))
-	}
-	return timeout
+	clear(p.scratch.frames)
 }
 
 // start submits a request, or makes it wait for memory.
 func (p *Pipeline) start(r *Request, out *Output) {
-	r.Timeout = p.timeoutOf(r)
+	p.started++
 	if r.DroppedBytes > 0 {
 		p.Dropped.add(r)
 	} else {
@@ -311,37 +206,36 @@ func (p *Pipeline) start(r *Request, out *Output) {
 	}
 }
 
-// remove takes a request that has ended out of its queues, and starts the requests that waited only for it.
-func (p *Pipeline) remove(r *Request, out *Output) {
-	p.ops -= r.Ops
+// finish follows the end of a request. Its commands that have not ended wait again, in their old positions.
+func (p *Pipeline) finish(r *Request, out *Output) {
+	r.hasEnded = true
 	p.started--
-	for i, next := range r.next {
-		if next != nil {
-			p.unblock(next, out)
-		} else {
-			delete(p.tails, r.Shards[i])
+	for _, c := range r.commands {
+		if c.state == commandStarted {
+			c.state = commandWaiting
+		}
+		if r.isByShard {
+			p.busy.set(c.Shard, false)
 		}
 	}
-	clear(r.next)
-	if p.lastCrossing == r {
-		p.lastCrossing = nil
+	r.commands = slices.Delete(r.commands, 0, len(r.commands))
+	p.removeEnded()
+	p.Flush(out)
+}
+
+// shardSet is a set of shards. The zero value is empty.
+type shardSet []uint64
+
+func (s shardSet) has(shard shardmap.ShardID) bool {
+	return int(shard/64) < len(s) && s[shard/64]&(1<<(shard%64)) != 0
+}
+
+func (s *shardSet) set(shard shardmap.ShardID, isMember bool) {
+	for int(shard/64) >= len(*s) {
+		*s = append(*s, 0)
 	}
-}
-
-// finishStep follows the end of commands. It starts the held commands that have waited for them, without waiting for the
-// next Flush. firstReady is the length that out.ToSubmit had before the step.
-func (p *Pipeline) finishStep(firstReady int, out *Output) {
-	firstNew := len(p.awaitingFlush)
-	p.releaseHeld()
-	p.startAwaiting(firstNew, out)
-	p.combineAll(out.ToSubmit[firstReady:])
-}
-
-func (p *Pipeline) combineAll(ready []*Request) {
-	for i, r := range ready {
-		r = p.combine(r)
-		r.inviteBatchOffer()
-		r.Message.Shared = r.isCrossShard() && r.IsWrite && !r.IsRun
-		ready[i] = r
+	(*s)[shard/64] &^= 1 << (shard % 64)
+	if isMember {
+		(*s)[shard/64] |= 1 << (shard % 64)
 	}
 }

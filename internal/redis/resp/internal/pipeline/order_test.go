@@ -2,6 +2,8 @@ package pipeline
 
 import (
 	"fmt"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -14,7 +16,7 @@ import (
 func newTestPipeline(timeout time.Duration) *Pipeline {
 	return New(Options{
 		Timeout: timeout, AsRun: asRun, ReserveLogged: func(int) bool { return true },
-		NewRequest: func() *Request { return new(Request) },
+		NewRequest: func() *Request { return new(Request) }, GuessValueBytes: func() int { return 1 << 10 },
 	})
 }
 
@@ -29,10 +31,14 @@ func flush(p *Pipeline) []*Request {
 	return out.ToSubmit
 }
 
-// succeed answers a request that is not a frame, and returns the requests to submit next.
+// succeed answers a request, and returns the requests to submit next.
 func succeed(p *Pipeline, r *Request) []*Request {
+	a := Answer{Response: &flotillav1.Response{Results: make([]*flotillav1.Result, r.Ops)}}
+	for range r.Ops {
+		a.Frame = appendOneResult(a.Frame)
+	}
 	var out Output
-	p.HandleAnswer(time.Time{}, r, &Answer{Response: &flotillav1.Response{Results: make([]*flotillav1.Result, r.Ops)}}, &out)
+	p.HandleAnswer(time.Time{}, r, &a, &out)
 	return out.ToSubmit
 }
 
@@ -52,25 +58,6 @@ func TestReadsOfLongKeysFitTheirFrames(t *testing.T) {
 	}
 	if framedReads != reads {
 		t.Errorf("%d of %d reads are in valid frames", framedReads, reads)
-	}
-}
-
-// TestARequestKeepsItsForm checks that a part that does not fit a frame starts the next request. Later small parts join
-// that request, so alternating sizes do not cost a round trip each.
-func TestARequestKeepsItsForm(t *testing.T) {
-	p := newTestPipeline(time.Second)
-	for range 3 {
-		p.Add(&Part{FrameGroup: 1, Op: newGet([]byte("small"))}, Arrival{})
-		p.Add(&Part{Op: newGet([]byte("large")), Bytes: MergeRunBytesMax}, Arrival{})
-	}
-	firstRequests := flush(p)
-	if len(firstRequests) != 1 || !firstRequests[0].IsFrame() || firstRequests[0].Ops != 1 {
-		t.Fatalf("got %d requests at first, want a frame with one command", len(firstRequests))
-	}
-	var out Output
-	p.HandleAnswer(time.Time{}, firstRequests[0], &Answer{Response: new(flotillav1.Response), Frame: appendOneResult(nil)}, &out)
-	if len(out.ToSubmit) != 1 || out.ToSubmit[0].IsFrame() || len(out.ToSubmit[0].Message.Ops) != 5 {
-		t.Errorf("got %d requests next, want one with the other five commands as operations", len(out.ToSubmit))
 	}
 }
 
@@ -115,81 +102,103 @@ func TestFramesAllocateNothing(t *testing.T) {
 	}
 }
 
-// TestManyWakeupsTakeFewRounds checks that wake-ups of the same kind do not wait for each other, even if there are
-// other writes between them. So a long pipeline takes few rounds of requests. During a bulk load that also holds for
-// wake-ups of different kinds.
-func TestManyWakeupsTakeFewRounds(t *testing.T) {
-	const commands, shards = 60_000, 256
-	// Each case repeats a sequence of writes, given by their kinds of wake-up. "" is a plain write, and "its expire" is
-	// a plain write to the key of the previous command.
-	for name, wakeups := range map[string][]string{
-		"events": {"", "xadd"}, "bulk load": {"", "lpush", "", "", "zadd", ""}, "lists that expire": {"rpush", "its expire"},
+// addCommands adds one ordered command for each word. Its letter is the kind: g for a get, s for a put, x for a put that returns
+// a value, and h for a Run that writes. Its digits are the shards.
+func addCommands(p *Pipeline, words string) {
+	for word := range strings.FieldsSeq(words) {
+		part := Part{Op: newGet([]byte(word)), IsWrite: word[0] != 'g', IsRun: word[0] == 'h', IsOrdered: true, Shard: shardmap.ShardID(word[1] - '0')}
+		if part.IsRun {
+			part.Op = (&call{write: true, keys: []string{word}}).operations(true /* asRun */)[0]
+		} else if part.IsWrite {
+			part.Op = &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte(word), Previous: word[0] == 'x'}}}
+		}
+		for _, digit := range word[2:] {
+			part.OtherShards = append(part.OtherShards, shardmap.ShardID(digit-'0'))
+		}
+		if part.FitsFrame() {
+			part.FrameGroup = 1
+		}
+		p.Add(&part, Arrival{})
+	}
+}
+
+func TestTheFormsOfRequests(t *testing.T) {
+	for commands, want := range map[string]string{
+		"s1 s1 s1":          "frame 3",
+		"s1 g1 s1 g1":       "frame 4",
+		"s1 g1":             "frame 1, frame 1",
+		"s1 s1 s2":          "frame 2, frame 1",
+		"s1 s2 s1":          "shared 3",
+		"s12":               "shared 1",
+		"g1 g2 g34":         "operations 3",
+		"s1 s2 s3 g1 g2 g3": "shared 3, operations 3",
+		"s1 g2 s3 g4 s5 g6": "program 6",
+		"s1 s2 h3":          "program 3",
+		"x12":               "program 1",
 	} {
 		p := newTestPipeline(time.Second)
-		rounds, added := 0, 0
-		for inFlight := []*Request(nil); added < commands || len(inFlight) > 0; rounds++ {
-			for ; added < commands && p.Ops() < OpsMax; added++ {
-				key := fmt.Append(nil, "key", added)
-				wakeup := wakeups[added%len(wakeups)]
-				switch wakeup {
-				case "xadd":
-					key = []byte("events")
-				case "its expire":
-					key = fmt.Append(nil, "key", added-1)
-					wakeup = ""
-				}
-				p.Add(&Part{Shard: shardmap.Shard(key, shards), IsWrite: true, Wakeup: wakeup, Op: newGet(key), Bytes: 100}, Arrival{})
+		addCommands(p, commands)
+		var forms []string
+		for ready := flush(p); len(ready) > 0; ready = succeed(p, ready[0]) {
+			form := "operations"
+			switch r := ready[0]; {
+			case r.IsFrame():
+				form = "frame"
+			case r.IsRun:
+				form = "program"
+			case r.Message.Shared:
+				form = "shared"
 			}
-			var next []*Request
-			for _, r := range append(inFlight, flush(p)...) {
-				next = append(next, succeed(p, r)...)
-			}
-			inFlight = next
+			forms = append(forms, fmt.Sprint(form, " ", ready[0].CommandCount()))
 		}
-		t.Logf("%s: %d rounds", name, rounds)
-		if rounds > 1000 || p.Ops() > 0 {
-			t.Errorf("%s: %d commands took %d rounds, and %d are left", name, commands, rounds, p.Ops())
+		if got := strings.Join(forms, ", "); got != want {
+			t.Errorf("%s travelled as %q, want %q", commands, got, want)
 		}
 	}
 }
 
-// TestDifferentWakeupsDuringAnOutage checks that wake-ups of different kinds stop waiting for each other once a command
-// before them has timed out. Wake-ups that are received after the timeout wait as usual.
-func TestDifferentWakeupsDuringAnOutage(t *testing.T) {
-	const fullTimeout = 3 * time.Second
-	receivedAt := time.Now()
-	p := newTestPipeline(fullTimeout)
-	add := func(shard int, arrivedAt time.Time) {
-		key := fmt.Append(nil, "key", shard)
-		wakeup := []string{"lpush", "zadd"}[shard%2]
-		p.Add(&Part{Shard: shardmap.ShardID(shard), IsWrite: true, Wakeup: wakeup, Op: newGet(key), Bytes: 100}, Arrival{ReceivedAt: arrivedAt})
+func TestAnInvalidCommandIsFoundInFewRequests(t *testing.T) {
+	p := newTestPipeline(time.Second)
+	addCommands(p, strings.Repeat("s1 s2 s3 ", 200)+"s9 "+strings.Repeat("s1 s2 s3 ", 100))
+	requests, failures := 0, 0
+	for ready := flush(p); len(ready) > 0; requests++ {
+		if !slices.Contains(ready[0].Shards, 9) {
+			ready = succeed(p, ready[0])
+			continue
+		}
+		var out Output
+		p.HandleAnswer(time.Time{}, ready[0], &Answer{Code: flotillav1.Code_INVALID}, &out)
+		ready, failures = out.ToSubmit, failures+len(out.EndedParts)
 	}
-	const commands = bulkWakeupOps / 2
-	for shard := range commands {
-		add(shard, receivedAt)
-	}
-	firstRequests := flush(p)
-	if len(firstRequests) != 1 {
-		t.Fatalf("got %d requests at first, want 1", len(firstRequests))
-	}
-	var out Output
-	p.HandleAnswer(receivedAt.Add(fullTimeout), firstRequests[0], &Answer{Code: flotillav1.Code_NO_QUORUM}, &out)
-	if len(out.ToSubmit) != commands-1 {
-		t.Errorf("got %d requests after the timeout, want %d", len(out.ToSubmit), commands-1)
-	}
-	add(commands, receivedAt.Add(2*fullTimeout))
-	add(commands+1, receivedAt.Add(2*fullTimeout))
-	if laterRequests := flush(p); len(laterRequests) > 0 {
-		t.Errorf("%d later commands were submitted without waiting", len(laterRequests))
+	if requests > 24 || failures != 1 || p.Ops() > 0 {
+		t.Errorf("got %d requests, %d failures and %d operations left, want at most 24, 1 and 0", requests, failures, p.Ops())
 	}
 }
 
-func TestWritesOnSeveralShardsMayBeShared(t *testing.T) {
-	for _, isWrite := range []bool{true, false} {
-		p := newTestPipeline(time.Minute)
-		addCrossing(p, isWrite)
-		if got := flush(p)[0].Message.Shared; got != isWrite {
-			t.Errorf("a request that writes: %t asks for a shared transaction: %t", isWrite, got)
+func TestCommandsOnHotKeysTravelAlone(t *testing.T) {
+	p := newTestPipeline(time.Second)
+	sizes := func(ready []*Request) (commandCounts []int) {
+		for ; len(ready) > 0; ready = succeed(p, ready[0]) {
+			commandCounts = append(commandCounts, ready[0].CommandCount())
 		}
+		return commandCounts
+	}
+	conflict := func() []*Request {
+		var out Output
+		changed := &flotillav1.Response{Code: flotillav1.Code_BUSY, Parts: []*flotillav1.TxnAnswer{{Shard: 7}}}
+		p.HandleAnswer(time.Time{}, flush(p)[0], &Answer{Code: changed.Code, Response: changed, Inconclusive: true}, &out)
+		return out.ToSubmit
+	}
+	addCommands(p, strings.Repeat("g1 g78 ", hotCutsMax))
+	if ready := conflict(); ready[0].Message.Divisible || !slices.Equal(sizes(ready), []int{2 * hotCutsMax}) {
+		t.Error("many reads of a hot key do not travel together, and lock it")
+	}
+	addCommands(p, "g1 g2 g3 g7 g4 g5 g6")
+	if got, want := sizes(conflict()), []int{3, 1, 3}; !slices.Equal(got, want) {
+		t.Errorf("after a conflict, the requests have %v commands, want %v", got, want)
+	}
+	addCommands(p, "g1 g2 g3 g7")
+	if got, want := sizes(flush(p)), []int{3, 1}; !slices.Equal(got, want) {
+		t.Errorf("the requests of the next pipeline have %v commands, want %v", got, want)
 	}
 }

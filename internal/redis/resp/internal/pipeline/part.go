@@ -23,8 +23,6 @@ type Part struct {
 	Shard shardmap.ShardID
 	// OtherShards lists the remaining shards, if the keys span several.
 	OtherShards []shardmap.ShardID
-	// Groups lists the groups of all those shards. If it is nil, a cross-shard part gets its own request.
-	Groups []raft.GroupID
 	// FrameGroup is the group that serves Shard, or 0 if the part must not join a frame (a batch of encoded commands).
 	FrameGroup raft.GroupID
 
@@ -38,26 +36,20 @@ type Part struct {
 	IsWrite bool
 	// IsRun is true if the operation is a Run, which is a command that the leader executes.
 	IsRun bool
-	// IsTrial is true for a script that may write, but is first sent as a read. IsWrite and Wakeup are set too.
+	// IsTrial is true for a script that may write, but is first sent as a read. IsWrite is set too.
 	IsTrial bool
-	// Copied is set by Add if it has encoded the operations into a frame. The caller may then reuse them.
-	Copied bool
-	// StaysApart is true if the part must not travel with parts of another kind; see combine.go.
+	// IsOrdered is true if the part keeps its order with all other commands, and not only with those on its shards.
+	IsOrdered bool
+	// StaysApart is true if the part must not travel with parts of another kind.
 	StaysApart bool
-	// MayPublish is true for a wake-up that may send messages. Those must not overtake earlier ones.
+	// MayPublish is true for a write that may send messages. Those must not overtake earlier ones.
 	MayPublish bool
-	// Wakeup is "" unless the part is a wake-up: a command that can wake other clients, such as LPUSH. It then names the
-	// kind. A wake-up waits for earlier writes, but not for wake-ups of the same kind.
-	Wakeup string
-	// Roams is not "" if the part may use keys that it does not name. Parts with the same value need not wait for each
-	// other; see roaming.go.
-	Roams string
 
-	// Bytes is the approximate size of the part and of its expected response, excluding SourceBytes.
+	// Bytes is the approximate size of the part, excluding SourceBytes.
 	Bytes int
 	// SourceBytes is the size of the script's source, if the part runs a script.
 	SourceBytes int
-	// ValueBytes is the estimated size of each value in the response, or 0 if the response has no values.
+	// ValueBytes is the memory that the caller has set aside for each value in the response, or 0 if it has no values.
 	ValueBytes int
 
 	Target Target

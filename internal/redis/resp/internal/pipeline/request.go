@@ -6,227 +6,133 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
 	"github.com/flotilla-kv/flotilla/internal/protocol/wire"
-	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Limits of a merged request. A write becomes part of a log entry, so its limit is lower than that of a read.
-const (
-	mergeOpsMax        = 1 << 10
-	mergeWriteBytesMax = 1 << 20
-	mergeReadBytesMax  = 4 << 20
-	// MergeRunBytesMax is the limit for commands that change collections. A small element can change a stored page of 2 KiB.
-	MergeRunBytesMax = 64 << 10
-	// mergeSourceBytesMax limits the total size of script sources. Each call carries its own copy.
-	mergeSourceBytesMax = 2 << 20
-)
-
-// Request is a batch of parts (the operations of Redis commands) that is submitted to the cluster as one message. It is
-// either a frame, which holds small commands for one Raft group as bytes, or a list of operations. The caller may set
-// options of Message, such as its timeout. It must not change the other fields, unless their comments say so.
+// Request is a batch of Redis commands that is submitted to the cluster as one message. It is either a frame, which holds
+// small commands for one Raft group as bytes, or a list of operations. The caller may set options of Message, such as its
+// timeout. It must not change the other fields, unless their comments say so.
 type Request struct {
 	Message flotillav1.Request
 	// Owner belongs to the caller; see Options.NewRequest.
 	Owner any
 
+	// Shards lists the shards of the commands. It may have duplicates.
 	Shards  []shardmap.ShardID
 	IsWrite bool
 	// IsRun is true if all operations are Runs, which are Redis commands that the leader executes.
 	IsRun bool
 	Size
-	// DroppedBytes is the size of a response that was dropped for lack of memory, or 0 if none was dropped.
+	// DroppedBytes is the expected size of the response, if an earlier one was dropped for lack of memory, and otherwise 0.
 	DroppedBytes int
 	// LoggedBytes is what Options.ReserveLogged has reserved for the response, or 0. The caller limits the response to
 	// that size, releases the reservation, and may then clear the field.
 	LoggedBytes int
-	// Timeout is set when the request becomes ready. If it is 0, the caller must answer with a failure instead of
-	// submitting the request.
+	// Timeout is 0 if the caller must answer with a failure instead of submitting the request.
 	Timeout time.Duration
-	// ArrivedAt is when the first part arrived.
+	// ArrivedAt is when the first command arrived.
 	ArrivedAt time.Time
 
-	// lastArrivedAt is when the last part arrived.
-	lastArrivedAt time.Time
-	items         []item
-	state         requestState
-	merging
-	links
-	combining
-	// isWakeup is true if the parts are commands that can wake other clients, such as LPUSH.
-	isWakeup bool
-	// hasTrials is true if a part is a script that may write, but is first tried as a read.
+	commands []*command
+	// number is that of the first command.
+	number                        uint64
+	partCount, values, valueBytes int
+	// framed is true if the commands are encoded in Message.Frame.
+	framed bool
+	// isCrossShard is true if commands on several shards succeed or fail together.
+	isCrossShard bool
+	// isByShard is true if the commands keep their order only within each shard. Those of one shard are adjacent.
+	isByShard bool
+	// hasTrials is true if a command is a script that may write, but is first tried as a read.
 	hasTrials bool
-	// mayPublish is true for a transaction with a part that may publish.
-	mayPublish bool
-
-	// inline backs the slices of a short request, so that they need no allocations.
-	inline struct {
-		shards [inlinePartsMax]shardmap.ShardID
-		next   [inlinePartsMax]*Request
-		items  [inlinePartsMax]item
-		ops    [inlinePartsMax]*flotillav1.Op
-	}
+	hasEnded  bool
 }
 
-// inlinePartsMax is how many parts a request has room for without further allocations.
-const inlinePartsMax = 4
-
-// Size holds the totals of Ops, Bytes and SourceBytes over all parts of a request.
+// Size holds the totals of Ops, Bytes and SourceBytes over some parts.
 type Size struct{ Ops, Bytes, SourceBytes int }
 
-// merging holds the fields that decide which further parts may join a request.
-type merging struct {
-	// groups lists the groups of the shards. It is set only if other cross-shard parts may join.
-	groups []raft.GroupID
-	// group is the common group of all parts. If it is 0, parts on other shards cannot join.
-	group raft.GroupID
-	// spread is true if the request combines single-shard parts on different shards.
-	spread bool
-	// framed is true if the parts are encoded in Message.Frame.
-	framed bool
-	// sealed is true if no other parts may join, and the request must not be split.
-	sealed bool
+func (s *Size) add(other Size) {
+	s.Ops += other.Ops
+	s.Bytes += other.Bytes
+	s.SourceBytes += other.SourceBytes
 }
 
-// links holds a request's position in the queues of its shards.
-type links struct {
-	// next[i] is the request that waits for this one on Shards[i], or nil.
-	next []*Request
-	// blockers is the number of shards on which the request has a predecessor, plus 1 while it is in Pipeline.awaitingFlush.
-	blockers int
-}
-
-// requestState says what is known of the effect of a request.
-type requestState uint8
-
-const (
-	requestOpen requestState = iota
-	// requestEnded means that the request has failed, or that other requests have replaced it.
-	requestEnded
-	// requestApplied means that the request has ended and taken effect.
-	requestApplied
-)
-
-// item is what a request remembers of one of its parts.
-type item struct {
-	target Target
-	// shard is the lowest shard of the part's keys.
-	shard shardmap.ShardID
-	// number is the part's sequence number in the pipeline.
-	number uint64
-	// first is the index of the part's first operation in the request.
-	first int32
-	ops   int32
-	// valueBytes is the estimated size of each value.
-	valueBytes int32
-	isTrial    bool
-	// mustWrite is true for a trial that has ended early.
-	mustWrite bool
-}
-
-// Ended reports whether the request has ended. A request whose response was dropped has not.
-func (r *Request) Ended() bool { return r.state != requestOpen }
-
-// Applied reports whether the request has ended and taken effect.
-func (r *Request) Applied() bool { return r.state == requestApplied }
+// Ended reports whether the request has been answered.
+func (r *Request) Ended() bool { return r.hasEnded }
 
 // IsFrame reports whether the request is a frame.
 func (r *Request) IsFrame() bool { return r.framed }
 
 // PartCount returns the number of parts in the request.
-func (r *Request) PartCount() int { return len(r.items) }
+func (r *Request) PartCount() int { return r.partCount }
 
-// Slot returns the Target.Slot of part i.
-func (r *Request) Slot(i int) any { return r.items[i].target.Slot }
+// CommandCount returns the number of commands in a request that has not ended. A transaction counts as one.
+func (r *Request) CommandCount() int { return len(r.commands) }
 
-// IsSingleCommand reports whether all parts of the request belong to one command. Parts are in the order of their
-// commands, so it compares only the first and the last.
-func (r *Request) IsSingleCommand() bool { return r.Slot(0) == r.Slot(len(r.items)-1) }
+// Slot returns the Target.Slot of command i.
+func (r *Request) Slot(i int) any { return r.commands[i].Target.Slot }
 
 // ValueBytes returns the estimated size of all values in the response.
-func (r *Request) ValueBytes() (bytes int) {
-	for i := range r.items {
-		bytes += int(r.items[i].valueBytes) * int(r.items[i].ops)
-	}
-	return bytes
+func (r *Request) ValueBytes() int { return r.valueBytes }
+
+// hasRoomFor reports whether the commands of a plan may join a frame that has the same frameKey.
+func (r *Request) hasRoomFor(plan *plan, valueBytes int) bool {
+	sum := plan.load
+	sum.values += r.values
+	sum.Size.add(r.Size)
+	return plan.mayShareFrame() && len(r.Message.Frame)+plan.Bytes <= frame.BytesMax/2 && sum.fitsRequest(valueBytes)
 }
 
-// isCrossShard reports whether a single part of the request may have keys in several shards.
-func (r *Request) isCrossShard() bool { return len(r.Shards) > 1 && !r.spread }
-
-// queueOf returns a shard that is the same for the items that must keep their order.
-func (r *Request) queueOf(it *item) shardmap.ShardID {
-	if r.spread {
-		return it.shard
-	}
-	return r.Shards[0]
-}
-
-// opsOf returns the operations of an item. The request must not be a frame.
-func (r *Request) opsOf(it *item) []*flotillav1.Op { return r.Message.Ops[it.first : it.first+it.ops] }
-
-// accepts reports whether a part on the same shards may join. Reads and writes are not merged, because a read in a
-// write request would go through the log. Runs are never merged with other operations. combine.go makes up for both.
-func (r *Request) accepts(part *Part) bool {
-	limit := mergeReadBytesMax
-	switch {
-	case r.MayWrite() && r.IsRun:
-		limit = MergeRunBytesMax
-	case r.IsWrite:
-		limit = mergeWriteBytesMax
-	}
-	sameKind := r.MayWrite() == part.IsWrite && r.hasTrials == part.IsTrial && r.IsRun == part.IsRun && r.isWakeup == (part.Wakeup != "")
-	fitsFrame := r.framed && part.FrameGroup != 0 && len(r.Message.Frame) <= frame.BytesMax/2
-	fitsForm := !r.framed || fitsFrame
-	return sameKind && fitsForm && !r.sealed && !r.isCarried && part.Compares == nil && r.Ops+part.Ops() <= mergeOpsMax &&
-		r.Bytes+part.Bytes <= limit && r.SourceBytes+part.SourceBytes <= mergeSourceBytesMax
-}
-
-// acceptsSingleShard reports whether a single-shard part may join the request. addsShard is true if the part would add
-// a shard.
-func (r *Request) acceptsSingleShard(part *Part, addsShard bool) bool {
-	if addsShard || r.spread {
-		return r.blockers > 0 && part.FrameGroup != 0 && part.FrameGroup == r.group && r.accepts(part)
-	}
-	return r.blockers > 0 && len(r.Shards) == 1 && r.accepts(part)
-}
-
-// add appends a part that has the given sequence number.
-func (r *Request) add(part *Part, number uint64) {
-	if part.FrameGroup != r.group {
-		r.group = 0
-	}
-	if r.framed {
-		r.encode(part)
-	} else {
-		r.Message.Ops = part.appendOps(r.Message.Ops)
-	}
-	// Fill the item in place, to save a copy on the hot path.
-	r.items = append(r.items, item{})
-	it := &r.items[len(r.items)-1]
-	it.target = part.Target
-	it.shard = part.Shard
-	it.number = number
-	it.first = int32(r.Ops)
-	it.ops = int32(part.Ops())
-	it.valueBytes = int32(part.ValueBytes)
-	it.isTrial = part.IsTrial
-	r.hasTrials = r.hasTrials || part.IsTrial
-	r.staysApart = r.staysApart || part.StaysApart
-	r.Ops += part.Ops()
-	r.Bytes += part.Bytes
-	r.SourceBytes += part.SourceBytes
-	if part.Compares != nil {
-		r.Message.Compares = part.Compares
-		r.sealed = true
+// carry appends commands. If a frame is full, the last ones keep waiting.
+func (r *Request) carry(commands []*command) {
+	for _, c := range commands {
+		if len(r.Message.Frame) > frame.BytesMax/2 {
+			return
+		}
+		r.addCommand(c)
+		switch isTranslated := r.translates(c); {
+		case r.framed && isTranslated:
+			r.Message.Frame = wire.AppendCommand(r.Message.Frame, r.headFor(c.Shard), c.runs...)
+		case r.framed:
+			var buf [frame.OpsMax]*flotillav1.Op
+			r.Message.Frame = wire.AppendCommand(r.Message.Frame, r.headFor(c.Shard), c.appendOps(buf[:0])...)
+		case isTranslated:
+			r.Message.Ops = append(r.Message.Ops, c.runs...)
+		default:
+			r.Message.Compares = c.Compares
+			for part := range c.parts {
+				r.Message.Ops = part.appendOps(r.Message.Ops)
+			}
+		}
 	}
 }
 
-// encode appends a part to the request's frame.
-func (r *Request) encode(part *Part) {
-	var buf [frame.OpsMax]*flotillav1.Op
-	r.Message.Frame = wire.AppendCommand(r.Message.Frame, r.headFor(part.Shard), part.appendOps(buf[:0])...)
-	part.Copied = true
+// addCommand records a command, but does not add it to the message.
+func (r *Request) addCommand(c *command) {
+	c.state = commandStarted
+	r.commands = append(r.commands, c)
+	if n := len(r.Shards); n == 0 || r.Shards[n-1] != c.Shard {
+		r.Shards = append(r.Shards, c.Shard)
+	}
+	r.Shards = append(r.Shards, c.OtherShards...)
+	r.Size.add(Size{0, c.Bytes, c.SourceBytes})
+	r.values += c.values()
+	for part := range c.parts {
+		r.partCount++
+		r.Ops += r.opsOf(c, part)
+		r.valueBytes += part.ValueBytes * part.Ops()
+	}
+}
+
+// translates reports whether the request has a Run in place of each part of a command.
+func (r *Request) translates(c *command) bool { return r.IsRun && !c.IsRun }
+
+// opsOf returns the number of operations that a part of c has in the request.
+func (r *Request) opsOf(c *command, part *Part) int {
+	if r.translates(c) {
+		return 1
+	}
+	return part.Ops()
 }
 
 // headFor returns the head of a command in the request's frame.
@@ -241,48 +147,28 @@ func (r *Request) headFor(shard shardmap.ShardID) frame.Head {
 	return head
 }
 
-// decodedOps returns the operations of a request in either form. They share its memory.
-func (r *Request) decodedOps() []*flotillav1.Op {
-	ops := r.Message.Ops
-	for _, command := range frame.Commands(r.Message.Frame) {
-		ops, _ = wire.AppendOps(ops, command)
+// newRequest returns an empty request in the form of a plan.
+func (p *Pipeline) newRequest(plan *plan) *Request {
+	var r *Request
+	if spare := p.scratch.requests; len(spare) > 0 {
+		r, p.scratch.requests = spare[len(spare)-1], spare[:len(spare)-1]
+		encoded := r.Message.Frame[:0]
+		*r = Request{Owner: r.Owner, Shards: r.Shards[:0], commands: r.commands}
+		r.Message.Frame = encoded
+	} else {
+		r = p.options.NewRequest()
 	}
-	return ops
-}
-
-// unframe turns a frame into a request with operations.
-func (r *Request) unframe() {
-	r.Message.Ops = r.decodedOps()
-	r.Message.Frame = nil
-	r.Message.Spread = r.spread
-	r.framed = false
-}
-
-// NewTransaction returns an empty request for parts that take effect together. The caller appends the parts, may add
-// Message.Compares, and then calls AddTransaction. isRun is true if all operations will be Runs.
-//
-// NewTransaction does not change the pipeline, so it may be called concurrently with other methods.
-func (p *Pipeline) NewTransaction(isRun bool) *Request {
-	r := p.newRequest(false /* isWrite */, isRun)
-	r.sealed = true
-	return r
-}
-
-// Append adds a part to a request from NewTransaction.
-func (r *Request) Append(part *Part) {
-	r.IsWrite = r.IsWrite || part.IsWrite
-	r.mayPublish = r.mayPublish || part.MayPublish
-	r.add(part, 0 /* number */)
-}
-
-func (p *Pipeline) newRequest(isWrite, isRun bool) *Request {
-	r := p.options.NewRequest()
-	r.IsWrite = isWrite
-	r.IsRun = isRun
-	r.Shards = r.inline.shards[:0]
-	r.items = r.inline.items[:0]
-	r.next = r.inline.next[:0]
-	r.Message.Ops = r.inline.ops[:0]
+	first := plan.commands[0]
+	r.number, r.ArrivedAt, r.Timeout = first.number, first.arrival.Start(), plan.timeout
+	r.IsWrite, r.IsRun, r.hasTrials = plan.isWrite, plan.isRun, plan.hasTrials
+	r.framed, r.isCrossShard = plan.group != 0, plan.isCrossShard
+	r.DroppedBytes, r.LoggedBytes = plan.droppedBytes, plan.loggedBytes
+	r.Message.Shard = uint64(first.Shard)
+	r.Message.Shared = plan.isCrossShard && plan.kinds == kindPlainWrite
+	r.Message.Divisible = p.hotKeys.isDivisible(plan)
+	if !r.framed {
+		r.Message.Frame, r.Message.Ops = nil, make([]*flotillav1.Op, 0, plan.Ops)
+	}
 	return r
 }
 
@@ -292,33 +178,9 @@ const (
 	frameBytesKept = 4 << 10
 )
 
-// recycle keeps a frame that has been applied for reuse. The lane has copied its bytes, so nothing refers to it.
+// recycle keeps a frame that has succeeded for reuse. The lane has copied its bytes, so nothing refers to it.
 func (p *Pipeline) recycle(r *Request) {
-	if !r.framed || !r.Applied() || len(p.spare) == requestsKept || cap(r.Message.Frame) > frameBytesKept {
-		return
+	if r.framed && len(p.scratch.requests) < requestsKept && cap(r.Message.Frame) <= frameBytesKept {
+		p.scratch.requests = append(p.scratch.requests, r)
 	}
-	for key, joinable := range p.joinable {
-		if joinable == r {
-			delete(p.joinable, key)
-		}
-	}
-	clear(r.items)
-	clear(r.inline.ops[:])
-	r.members = nil
-	p.spare = append(p.spare, r)
-}
-
-// reuseRequest is like newRequest, but uses a recycled request if there is one.
-func (p *Pipeline) reuseRequest(isWrite, isRun bool) *Request {
-	last := len(p.spare) - 1
-	if last < 0 {
-		return p.newRequest(isWrite, isRun)
-	}
-	r := p.spare[last]
-	p.spare = p.spare[:last]
-	encoded := r.Message.Frame[:0]
-	*r = Request{Owner: r.Owner, IsWrite: isWrite, IsRun: isRun, Shards: r.Shards[:0], items: r.items[:0], links: links{next: r.next[:0]}}
-	r.Message.Frame = encoded
-	r.Message.Ops = r.inline.ops[:0]
-	return r
 }

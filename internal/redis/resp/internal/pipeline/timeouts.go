@@ -20,6 +20,8 @@ type timeouts struct {
 	fullTimeout time.Duration
 	// lastTimeouts records when a request last timed out on a shard. The shard's next response clears the entry.
 	lastTimeouts map[timeoutKey]time.Time
+	// latest is when a request last timed out on any shard. It is zero if no command can have waited for that.
+	latest time.Time
 }
 
 // timeoutKey identifies the commands that a failure affects. If a cross-shard request fails, it is unknown which shard was
@@ -42,9 +44,7 @@ const (
 	bulkOps    = OpsMax * 3 / 4
 	bulkFactor = 4
 
-	// A wake-up that has waited behind a timeout still gets a short attempt, of at least 1/shortDivisor of the full
-	// timeout; see leftForWakeup. It must be short, because wake-ups of different kinds wait for each other. So a
-	// pipeline may spend one such attempt on each shard that is down.
+	// The short attempt of leftInOrder adds 1/shortDivisor of the full timeout.
 	shortDivisor = 8
 )
 
@@ -64,7 +64,22 @@ func (p *Pipeline) RecordOutcome(now time.Time, shards []shardmap.ShardID, code 
 }
 
 // ForgetFailures drops the failures that happened before the given time. All earlier commands must have ended.
-func (p *Pipeline) ForgetFailures(received time.Time) { p.timeouts.forget(received) }
+func (p *Pipeline) ForgetFailures(received time.Time) {
+	p.timeouts.forget(received)
+	if !p.FollowsFailedWrite(received) {
+		p.writeFailedAt = time.Time{}
+	}
+}
+
+// timeoutOf returns the timeout that a command gets if it starts now. If that is 0, the command fails.
+func (p *Pipeline) timeoutOf(c *command) time.Duration {
+	isBulk := p.ops >= bulkOps
+	timeout := p.timeouts.timeLeft([]shardmap.ShardID{c.Shard}, c.isCrossShard(), c.arrival.ReceivedAt, isBulk)
+	if p.orderedCount > 0 {
+		return min(timeout, p.timeouts.leftInOrder(c.arrival.ReceivedAt))
+	}
+	return timeout
+}
 
 // timeLeft returns the remaining timeout of a request that is ready to be submitted. If it is 0, the request fails.
 // isCrossShard is true if one command spans the shards, and false if each command uses a single shard.
@@ -83,23 +98,17 @@ func (t *timeouts) timeLeft(shards []shardmap.ShardID, isCrossShard bool, receiv
 	return 0
 }
 
-// leftForWakeup returns the remaining timeout of a wake-up, which has waited for earlier writes in all shards. If one
-// of those timed out, the wake-up still gets a short attempt, because its own shard may be up.
-func (t *timeouts) leftForWakeup(received time.Time) time.Duration {
-	waited := t.waitedForAny(received)
-	if waited == 0 {
+// leftInOrder is like timeLeft for a command that has waited for earlier ones in all shards. If one of those has timed out,
+// the command still gets a short attempt, because its own shard may be up.
+func (t *timeouts) leftInOrder(receivedAt time.Time) time.Duration {
+	short := t.fullTimeout / shortDivisor
+	if !t.latest.After(receivedAt) {
 		return math.MaxInt64
 	}
-	return max(t.fullTimeout-waited, t.fullTimeout/shortDivisor)
-}
-
-// waitedForAny returns the time from a command's arrival to the latest timeout in any shard, or 0 if there was no
-// timeout after the arrival.
-func (t *timeouts) waitedForAny(received time.Time) (waited time.Duration) {
-	for _, timedOutAt := range t.lastTimeouts {
-		waited = max(waited, timedOutAt.Sub(received))
+	if remaining := t.fullTimeout + short - t.latest.Sub(receivedAt); WorthTrying(remaining, short) {
+		return min(remaining, t.fullTimeout)
 	}
-	return waited
+	return 0
 }
 
 // waited returns the time from a command's arrival to the latest timeout that affects the given shards, or 0 if there
@@ -125,6 +134,7 @@ func (t *timeouts) recordOutcome(now time.Time, shards []shardmap.ShardID, isCro
 		if t.lastTimeouts == nil {
 			t.lastTimeouts = make(map[timeoutKey]time.Time)
 		}
+		t.latest = now
 		for _, shard := range shards {
 			t.lastTimeouts[timeoutKey{shard, isCrossShard}] = now
 		}
@@ -138,6 +148,9 @@ func (t *timeouts) recordOutcome(now time.Time, shards []shardmap.ShardID, isCro
 
 // forget drops the failures that happened before the given time.
 func (t *timeouts) forget(received time.Time) {
+	if received.After(t.latest) {
+		t.latest = time.Time{}
+	}
 	for key, timedOutAt := range t.lastTimeouts {
 		if received.After(timedOutAt) {
 			delete(t.lastTimeouts, key)

@@ -1,0 +1,132 @@
+package resp
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// wakingCalls are commands that notify other clients of the purchase order whose key replaces %s.
+var wakingCalls = [][]string{
+	{"XADD", "events", "*", "id", "%s"},
+	{"RPUSH", "queue", "%s"},
+	{"ZADD", "due", "1", "%s"},
+	{"EVAL", "return redis.call('rpush', KEYS[1], ARGV[1])", "1", "other", "%s"},
+	{"MULTI"}, {"SADD", "seen", "%s"}, {"LPUSH", "recent", "%s"}, {"EXEC"},
+	{"MULTI"}, {"INCR", "orders"}, {"PUBLISH", "channel", "%s"}, {"EXEC"},
+}
+
+// TestWakeupsComeLast sends a pipeline that stores purchase orders, each followed by commands that notify others of it.
+// The purchase order must exist when such a command runs, also below feature level 9.
+func TestWakeupsComeLast(t *testing.T) {
+	const orders = 300
+	s, m := startModel(t, 64, nil)
+	m.shardMap.Level = protocol.Level8
+	var notifications atomic.Int32
+	m.fail = func(req *flotillav1.Request) (*flotillav1.Response, error) {
+		storedHere := make(map[string]bool)
+		for _, op := range req.Ops {
+			switch args := op.GetRun().GetArgs(); {
+			case len(args) == 0 || string(args[0]) == "SADD":
+			case string(args[0]) == "set":
+				storedHere[string(args[1])] = !req.Spread
+			case strings.HasPrefix(string(args[len(args)-1]), "order:"):
+				if key := args[len(args)-1]; !storedHere[string(key)] && m.versions([][]byte{key})[0] == 0 {
+					t.Errorf("%q ran before its purchase order was stored", args)
+				}
+				notifications.Add(1)
+			}
+		}
+		return nil, nil
+	}
+	var input strings.Builder
+	for i := range orders {
+		order := fmt.Sprint("order:", i)
+		input.WriteString(array("SET", order, "paid"))
+		for _, call := range wakingCalls {
+			input.WriteString(array(strings.Split(strings.ReplaceAll(strings.Join(call, "\n"), "%s", order), "\n")...))
+		}
+	}
+	c := dial(t, s.Addr().String())
+	go io.WriteString(c.nc, input.String())
+	for range orders * (1 + len(wakingCalls)) {
+		if r := c.reply(); r[0] == '-' {
+			t.Fatalf("a command failed: %q", r)
+		}
+	}
+	// Six of the wakingCalls notify others: XADD, RPUSH, ZADD, EVAL, LPUSH and PUBLISH.
+	if got, want := int(notifications.Load()), orders*6; got != want {
+		t.Errorf("there were %d notifications of purchase orders, want %d", got, want)
+	}
+}
+
+// failKey makes the requests that use the key "bad" fail after a second.
+func (m *model) failKey(code flotillav1.Code) {
+	m.fail = func(q *flotillav1.Request) (*flotillav1.Response, error) {
+		if !slices.ContainsFunc(requestKeys(q), func(key []byte) bool { return string(key) == "bad" }) {
+			return nil, nil
+		}
+		time.Sleep(time.Second)
+		return &flotillav1.Response{Code: code}, nil
+	}
+}
+
+func TestWhatFollowsAFailedWrite(t *testing.T) {
+	const skipped = "-" + errEarlierFailed
+	for _, test := range []struct {
+		code    flotillav1.Code
+		replies []string
+	}{
+		{flotillav1.Code_NO_QUORUM, []string{"-NOTAPPLIED", skipped, "$-1", skipped, "+OK", "+QUEUED", skipped, skipped, skipped, skipped}},
+		{flotillav1.Code_UNKNOWN, []string{"-UNKNOWN", skipped, "$-1", skipped, "+OK", "+QUEUED", skipped, skipped, skipped, skipped}},
+		// As in Redis, a command that is refused for what it is stops no other.
+		{flotillav1.Code_INVALID, []string{"-UNSUPPORTED", "+OK", "$1", ":0", "+OK", "+QUEUED", "*1", "*2", "+OK", ":0"}},
+	} {
+		loopback.Virtual(t, func(t *testing.T) {
+			s, m := startModel(t, 64, nil)
+			m.failKey(test.code)
+			c := dial(t, s.Addr().String())
+			c.sendLines("SET bad 1")
+			time.Sleep(time.Millisecond)
+			c.sendLines("SET ready 1; GET ready; PUBLISH news 1; MULTI; RPUSH list 1; EXEC; BLPOP list 1; FLUSHALL; PUBLISH news 2")
+			c.expectReplies(test.replies...)
+			c.expect("+OK\r\n", "SET", "later", "1")
+		})
+	}
+}
+
+func TestAWriteOutsideThePipelineStopsLaterWrites(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		s, m := startModel(t, 64, nil)
+		m.fail = func(q *flotillav1.Request) (*flotillav1.Response, error) {
+			time.Sleep(time.Second)
+			return &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}, nil
+		}
+		c := dial(t, s.Addr().String())
+		c.sendLines("FLUSHALL; SET ready 1")
+		c.expectReplies("-", "-"+errEarlierFailed)
+	})
+}
+
+func TestClusterClientsWaitOnlyForTheirShards(t *testing.T) {
+	nodes, _, finder := startFinder(t)
+	release := make(chan struct{})
+	defer close(release)
+	nodes.fail = func(q *flotillav1.Request) (*flotillav1.Response, error) {
+		if string(requestKeys(q)[0]) == "slow" {
+			<-release
+		}
+		return nil, nil
+	}
+	dial(t, finder).sendLines("SET slow 1; RPUSH fast 1")
+	wait.For(t, "the later write has taken effect", func() bool { return nodes.versions([][]byte{[]byte("fast")})[0] > 0 })
+}
