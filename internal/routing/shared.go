@@ -58,7 +58,8 @@ func probeSharedHome(now time.Time, r *Router) {
 	r.start(now, c)
 }
 
-// awaitsSharedHome reports whether a transaction that has met a lock should wait for the first probe, instead of for the lock.
+// awaitsSharedHome reports whether a transaction that has met a lock should wait for a probe instead. It does only
+// while the home has been silent for a short time.
 func (t *transaction) awaitsSharedHome(now time.Time, routes *routes) bool {
 	isProbeYoung := now.Sub(routes.sharedSilentSince) < answerAgeMax/2 && !routes.hasAnswered(now, routes.owner(sharedHome))
 	return isProbeYoung && !t.avoidsSharedHome && t.call.mayShare(routes)

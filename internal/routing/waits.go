@@ -15,7 +15,7 @@ const (
 	conflictAgeMax = 10 * time.Second
 	// guessesMax is the number of conflicts after which a transaction waits in all groups, so that it cannot starve.
 	guessesMax = 3
-	// wideMin is the number of participants from which that saves more than a further attempt would cost.
+	// wideMin is the number of participants from which a transaction guesses. With fewer, a wrong guess costs more than it saves.
 	wideMin = 3
 )
 

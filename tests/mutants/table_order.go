@@ -2,7 +2,12 @@ package main
 
 // orderMutants break the order of Redis pipelines.
 func orderMutants() []*mutant {
-	const pipeline = "./internal/redis/resp/internal/pipeline"
+	const (
+		resp     = "./internal/redis/resp"
+		pipeline = resp + "/internal/pipeline"
+		routing  = "./internal/routing"
+		virtual  = "./tests/virtual"
+	)
 	order := by(pipeline, "TestOrder")
 	return []*mutant{
 		{

@@ -35,7 +35,7 @@ func TestPipelinesShareHotKeys(t *testing.T) {
 					c.SetSetting("balancing", "off")
 					c.SetDelay(30 * time.Millisecond)
 					// The leaders learn how long their commits take.
-					keepSending(t, c, "HSET K f 1; HSET K f 1; HSET K f 1; HSET K f 1", 3*time.Second)
+					keepSending(t, c, "HSET K f 1", 8*time.Second)
 					var sending sync.WaitGroup
 					for _, kind := range kinds {
 						sending.Go(func() { keepSending(t, c, kind, 8*time.Second) })

@@ -32,6 +32,7 @@
 //	commands  table.go                   Which function runs a command?
 //	          all files not named here   What does that function do?
 //	          redirect.go                Which commands get MOVED?
+//	          skips.go                   Which commands fail because an earlier write has?
 //	          steps.go                   How does it ask the cluster several times?
 //	          job.go                     How does it name its keys, its operations and its reply?
 //	session   review.go                  Who may log in? What if the rights of a client change?

@@ -66,6 +66,15 @@ func isNoSpace(resp *flotillav1.Response, err error) bool {
 // client knows this code, so all of them return the error to the application.
 const notApplied = "NOTAPPLIED "
 
+// errEarlierFailed is for a command that was not sent, because of the commands before it.
+const (
+	msgEarlierFailed = "earlier commands have failed or got no answer in time"
+	errEarlierFailed = notApplied + msgEarlierFailed
+)
+
+// errExecRefused begins the error line of an EXEC that was refused.
+const errExecRefused = "EXECABORT Transaction discarded because of: "
+
 // phpredis, the usual PHP client, returns false for an error that begins with ERR, and throws an exception for other
 // errors. Applications easily overlook the false. So ERR is used only for errors that redis-server also returns. Other
 // errors have one of these prefixes.

@@ -112,8 +112,18 @@ func TestAWriteOutsideThePipelineStopsLaterWrites(t *testing.T) {
 			return &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}, nil
 		}
 		c := dial(t, s.Addr().String())
+		const skipped = "-" + errEarlierFailed
 		c.sendLines("FLUSHALL; SET ready 1")
-		c.expectReplies("-", "-"+errEarlierFailed)
+		c.expectReplies("-", skipped)
+		c.sendLines("SET data 1; XREAD BLOCK 1 STREAMS s 0; SET ready 1")
+		c.expectReplies("-NOTAPPLIED", "", skipped)
+
+		fail := m.fail
+		m.fail = nil
+		c.expect("+OK\r\n", "WATCH", "absent")
+		m.fail = fail
+		c.sendLines("MULTI; SET data 1; EXEC; SET ready 1")
+		c.expectReplies("+OK", "+QUEUED", "-NOTAPPLIED", skipped)
 	})
 }
 

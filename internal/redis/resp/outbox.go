@@ -36,7 +36,7 @@ func (p *pipe) publish(m outgoing) {
 	p.enqueue(m.slot)
 	m.slot.missingOps++
 	m.slot.pending = true
-	if p.order.Ops() == 0 && !p.order.FollowsFailedWrite(p.arrival.ReceivedAt) {
+	if p.order.Ops() == 0 && !p.order.FollowsFailedWrite(p.arrival) {
 		p.send(&m)
 		return
 	}

@@ -54,7 +54,8 @@ type sentCommand struct {
 }
 
 // TestNoCommandFailsAfterAnOutage sends single commands and pipelines, some while others are in progress. A command
-// that is received after the end of an outage must succeed, even if a response takes nearly half of the timeout. If all
+// that is received after the end of an outage must succeed, even if a response takes nearly half of the timeout, unless it
+// is ordered and follows a failed write. If all
 // shards are down, a whole pipeline must fail within about one timeout.
 func TestNoCommandFailsAfterAnOutage(t *testing.T) {
 	for seed := range uint64(300) {
@@ -92,7 +93,7 @@ func playOutage(t *testing.T, seed uint64) {
 			for _, s := range slots {
 				c := <-commands
 				latency := time.Since(c.sentAt)
-				if s.fault != "" && s.fault != errEarlierFailed && c.sentAt.After(o.end) {
+				if s.fault != "" && (seed%2 == 1 || s.fault != errEarlierFailed) && c.sentAt.After(o.end) {
 					t.Errorf("seed %d: %s was received %v after the outage and failed after %v: %s", seed, c.description, c.sentAt.Sub(o.end), latency, s.fault)
 				}
 				if c.allDown && s.fault != "" && latency > fullTimeout*9/8+lingerMax {
@@ -108,7 +109,7 @@ func playOutage(t *testing.T, seed uint64) {
 		if random.IntN(4) == 0 {
 			burst = 1 + random.IntN(20)
 		}
-		p.arrival.ReceivedAt = time.Now()
+		p.arrival = pipeline.Arrival{ReadAt: time.Now(), ReceivedAt: time.Now()}
 		spansShards := random.IntN(2) == 0
 		allDown := isIdle && !spansShards && o.down == [outageShards]bool{true, true, true, true} && p.arrival.ReceivedAt.After(o.begin) && p.arrival.ReceivedAt.Add(fullTimeout).Before(o.end)
 		for range burst {

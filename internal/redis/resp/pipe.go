@@ -145,7 +145,7 @@ func (p *pipe) newSlot(d demand) (_ *slot, fault string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.replies.incompleteCount == 0 {
-		p.order.ForgetFailures(p.arrival.ReceivedAt)
+		p.order.ForgetFailures(p.arrival)
 	}
 	if p.replies.held >= p.replies.packAt {
 		p.replies.pack()
@@ -203,9 +203,6 @@ func (p *pipe) push(s *slot, part *pipeline.Part) {
 		s.valueBytes = s.reply.Bytes()
 		s.weight += s.valueBytes
 		p.replies.hold(s.valueBytes)
-		if p.keepsOrder && s.isFailedWrite() {
-			p.order.RecordFailedWrite(time.Now())
-		}
 	}
 	p.enqueue(s)
 	if part != nil {
@@ -245,13 +242,6 @@ func (p *pipe) pushTransaction(s *slot, t *pipeline.Transaction, shards []shardm
 	s.missingOps += t.Ops
 	p.order.AddTransaction(t, shards, p.arrival)
 	p.replies.partDone(s)
-}
-
-// followsFailedWrite reports whether a write that bypasses p.order must fail with errEarlierFailed.
-func (p *pipe) followsFailedWrite() bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.order.FollowsFailedWrite(p.arrival.ReceivedAt)
 }
 
 // flush submits what was pushed since the last flush, and wakes the writer if there are complete

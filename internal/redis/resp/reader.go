@@ -56,7 +56,7 @@ func (c *conn) readOnce() bool {
 	}
 	afterPause := c.input.drained
 	received, err := c.readInput()
-	c.pipe.arrival.ReceivedAt = received
+	c.pipe.arrival.ReceivedAt, c.pipe.arrival.ReadAt = received, received
 	if c.pipe.clientNotReading && afterPause {
 		c.pipe.acceptAgain()
 	}
@@ -103,6 +103,7 @@ func (c *conn) runReceived(isLastPipeline bool) (keepOpen bool, lastCommand *com
 				// Treat the command as if it had not been read.
 				return false, lastCommand, commands - 1
 			}
+			c.pipe.arrival.ReadAt = arrivedAt
 			// Never move the time back: a blocking command may have advanced it.
 			if arrivedAt.After(c.pipe.arrival.ReceivedAt) {
 				c.pipe.arrival.ReceivedAt = arrivedAt
@@ -240,6 +241,9 @@ func (c *conn) run(args [][]byte) bool {
 	if len(args) > 1 {
 		s.call.firstArg = args[1]
 	}
+	if j.part.Op == nil && j.pendingExec == nil && !s.pushed {
+		j.recordIfFailedWrite()
+	}
 	j.push()
 	return !c.quits
 }
@@ -357,7 +361,7 @@ func (c *conn) refuse(j *job, fault string) {
 	j.cmd = nil
 	if syntax.IsWord(j.args[0], "exec") && c.authenticated() {
 		c.endTransaction()
-		j.fail("EXECABORT Transaction discarded because of: " + withoutCode(fault))
+		j.fail(errExecRefused + withoutCode(fault))
 		return
 	}
 	if c.session.tx != nil {

@@ -2,7 +2,6 @@ package resp
 
 import (
 	"cmp"
-	"strings"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
@@ -109,13 +108,6 @@ func (s *slot) errorText() string {
 		return r.Text
 	}
 	return ""
-}
-
-// isFailedWrite reports whether a complete reply says that a write was not applied for now, or may have been. A command that
-// was refused before it was looked up counts as a write.
-func (s *slot) isFailedWrite() bool {
-	fault := s.errorText()
-	return (strings.HasPrefix(fault, notApplied) || leavesOutcomeOpen(fault)) && (s.call.cmd == nil || s.call.cmd.Has("write"))
 }
 
 func (s *slot) write(w *reply.Writer) {

@@ -26,11 +26,6 @@ func (j *job) waitForAnswers() bool {
 	return j.c.pipe.waitForAnswers() || j.failed(errGivenUp)
 }
 
-// awaitTurn is waitForAnswers for a command that bypasses the pipeline. It also fails a write that follows a failed one.
-func (j *job) awaitTurn() bool {
-	return j.waitForAnswers() && (!j.cmd.Has("write") || !j.c.pipe.followsFailedWrite() || j.failed(errEarlierFailed))
-}
-
 const errGivenUp = notApplied + "the connection is being closed"
 
 // runRequests runs requests concurrently. If any fails, it sets the first error as the reply and returns false. A response

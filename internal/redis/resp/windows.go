@@ -98,11 +98,6 @@ func (w *writeInWindow) answered(resp *flotillav1.Response, err error) {
 	w.request.answered(resp, err)
 }
 
-const (
-	msgEarlierFailed = "earlier commands have failed or got no answer in time"
-	errEarlierFailed = notApplied + msgEarlierFailed
-)
-
 func earlierCommandsFailed() *flotillav1.Response {
 	return &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE, Message: msgEarlierFailed}
 }

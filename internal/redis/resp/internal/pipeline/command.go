@@ -88,8 +88,8 @@ func (c *command) parts(yield func(*Part) bool) {
 
 func (c *command) isCrossShard() bool { return len(c.OtherShards) > 0 }
 
-// needsOrder reports whether all commands take turns while c is in progress. That spares commands on several shards a place in
-// several queues.
+// needsOrder reports whether the connection has one request in flight while c is in progress. Cluster clients rarely send a
+// command on several shards, so that needs no rule of its own.
 func (c *command) needsOrder() bool { return c.IsOrdered || c.isCrossShard() }
 
 // travelsAlone is true for a transaction with WATCH, whose conditions would apply to the other commands of a request.

@@ -28,7 +28,7 @@
 //     While one is in progress, the connection has one request in flight. Requests are strictly serializable, so the order
 //     also holds in backups and views.
 //   - Other commands keep their order on each shard, which has at most one request in flight.
-//   - Both hold if commands are sent again.
+//   - Both hold if commands are sent again. But a write with an unknown outcome may follow later commands on other keys.
 //   - Each operation ends exactly once, provided that the caller answers each request in Output.ToSubmit, and submits or
 //     fails each request in [Pipeline.Dropped].
 //   - If a shard is down, all commands that wait for it end within about one timeout.

@@ -15,6 +15,7 @@ func (p *Pipeline) AddMessage(arrival Arrival) Message {
 	c := p.newCommand()
 	c.kind, c.ops = kindMessage, 1
 	p.add(c, arrival)
+	p.messageCount++
 	return Message{c}
 }
 
@@ -27,7 +28,8 @@ func (m Message) IsSkipped() bool { return m.command.isSkipped }
 // EndMessage records that a message was sent or skipped.
 func (p *Pipeline) EndMessage(m Message, out *Output) {
 	m.command.state = commandEnded
-	p.removeEnded()
+	p.messageCount--
+	p.removeEnded(1)
 	p.Flush(out)
 }
 

@@ -216,7 +216,7 @@ func groupOf(shard shardmap.ShardID) raft.GroupID { return raft.GroupID(1 + shar
 // addCommand adds a message or a random command: operations, a Run or a transaction, on one to three keys.
 func (m *model) addCommand() {
 	if m.oneIn(25) {
-		m.commands = append(m.commands, &call{id: len(m.commands) + 1, openOps: 1, isMessage: true, message: m.p.AddMessage(Arrival{ReceivedAt: m.now})})
+		m.commands = append(m.commands, &call{id: len(m.commands) + 1, openOps: 1, isMessage: true, message: m.p.AddMessage(Arrival{ReadAt: m.now, ReceivedAt: m.now})})
 		return
 	}
 	c := &call{id: len(m.commands) + 1, write: m.oneIn(2), isOrdered: m.random.IntN(100) < m.orderedPercent}
@@ -241,7 +241,7 @@ func (m *model) addCommand() {
 		if c.hasWatch = m.oneIn(2); c.hasWatch {
 			t.Compares = []*flotillav1.Compare{{Key: []byte(c.keys[0])}}
 		}
-		m.p.AddTransaction(t, shards, Arrival{ReceivedAt: m.now})
+		m.p.AddTransaction(t, shards, Arrival{ReadAt: m.now, ReceivedAt: m.now})
 		return
 	}
 	if c.mayPublish && !m.oneIn(4) {
@@ -252,7 +252,7 @@ func (m *model) addCommand() {
 	if part.FitsFrame() && !m.oneIn(8) {
 		part.FrameGroup = groupOf(part.Shard)
 	}
-	m.p.Add(&part, Arrival{ReceivedAt: m.now})
+	m.p.Add(&part, Arrival{ReadAt: m.now, ReceivedAt: m.now})
 }
 
 // operations returns one operation per key, or a single Run for all keys. A write stores the command's ID.

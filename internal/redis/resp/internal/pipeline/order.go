@@ -47,6 +47,7 @@ type Pipeline struct {
 	ops        int
 	// orderedCount counts the commands for which needsOrder is true.
 	orderedCount int
+	messageCount int
 	started      int
 	// busy has the shards of the requests that startByShard has started.
 	busy shardSet
@@ -105,7 +106,7 @@ func (p *Pipeline) add(c *command, arrival Arrival) {
 	p.lastNumber++
 	c.number, c.arrival = p.lastNumber, arrival
 	c.isHot = p.hotKeys.has(c)
-	c.isSkipped = c.mayBeSkipped() && p.FollowsFailedWrite(arrival.ReceivedAt)
+	c.isSkipped = c.mayBeSkipped() && p.FollowsFailedWrite(arrival)
 	p.commands = append(p.commands, c)
 	p.ops += c.ops
 	if c.needsOrder() {
@@ -113,29 +114,49 @@ func (p *Pipeline) add(c *command, arrival Arrival) {
 	}
 }
 
-// removeEnded forgets the commands that have ended.
-func (p *Pipeline) removeEnded() {
-	p.commands = slices.DeleteFunc(p.commands, func(c *command) bool {
-		if c.state != commandEnded {
-			return false
+// removeEnded forgets the given number of commands that have ended. Usually they are the first ones.
+func (p *Pipeline) removeEnded(count int) {
+	last := -1
+	for ; count > 0; count-- {
+		last += 1 + slices.IndexFunc(p.commands[last+1:], func(c *command) bool { return c.state == commandEnded })
+	}
+	// Move the commands that stay to the right, so that those behind the last ended one are not touched.
+	first := last + 1
+	for _, c := range slices.Backward(p.commands[:last+1]) {
+		if c.state == commandEnded {
+			p.forget(c)
+		} else {
+			first--
+			p.commands[first] = c
 		}
-		p.ops -= c.ops
-		if c.needsOrder() {
-			p.orderedCount--
-		}
-		if len(p.scratch.commands) < commandsKept {
-			*c = command{}
-			p.scratch.commands = append(p.scratch.commands, c)
-		}
-		return true
-	})
-	if len(p.commands) == 0 && cap(p.commands) > 2*commandsKept {
+	}
+	clear(p.commands[:first])
+	switch {
+	case first < len(p.commands):
+		p.commands = p.commands[first:]
+	case cap(p.commands) > 2*commandsKept || cap(p.scratch.waiting) > 2*commandsKept:
 		p.commands, p.scratch.waiting = nil, nil
+	default:
+		p.commands = p.commands[:0]
+	}
+}
+
+func (p *Pipeline) forget(c *command) {
+	p.ops -= c.ops
+	if c.needsOrder() {
+		p.orderedCount--
+	}
+	if len(p.scratch.commands) < commandsKept {
+		*c = command{}
+		p.scratch.commands = append(p.scratch.commands, c)
 	}
 }
 
 // Flush appends to out.ToSubmit the requests that can start now.
 func (p *Pipeline) Flush(out *Output) {
+	if p.messageCount == len(p.commands) {
+		return
+	}
 	p.startFailing(out)
 	switch {
 	case p.orderedCount == 0:
@@ -150,7 +171,7 @@ func (p *Pipeline) Flush(out *Output) {
 func (p *Pipeline) waiting() []*command {
 	waiting, isBehindMessage := p.scratch.waiting[:0], false
 	for _, c := range p.commands {
-		if isBehindMessage && p.waitsForMessages(c) {
+		if (isBehindMessage && p.waitsForMessages(c)) || (p.orderedCount > 0 && len(waiting) == mergeOpsMax) {
 			break
 		}
 		if c.kind == kindMessage {
@@ -210,16 +231,18 @@ func (p *Pipeline) start(r *Request, out *Output) {
 func (p *Pipeline) finish(r *Request, out *Output) {
 	r.hasEnded = true
 	p.started--
+	endedCount := len(r.commands)
 	for _, c := range r.commands {
 		if c.state == commandStarted {
 			c.state = commandWaiting
+			endedCount--
 		}
 		if r.isByShard {
 			p.busy.set(c.Shard, false)
 		}
 	}
 	r.commands = slices.Delete(r.commands, 0, len(r.commands))
-	p.removeEnded()
+	p.removeEnded(endedCount)
 	p.Flush(out)
 }
 

@@ -85,7 +85,9 @@ func (p *Part) appendOps(ops []*flotillav1.Op) []*flotillav1.Op {
 
 // Arrival says when commands have arrived.
 type Arrival struct {
-	ReceivedAt time.Time
+	// ReadAt is when they were read from the socket. Their timeouts count from ReceivedAt, which is later if they have waited
+	// behind a blocking command.
+	ReadAt, ReceivedAt time.Time
 	// ProcessingBeganAt is when the connection began to process the commands, if they had been read ahead.
 	ProcessingBeganAt time.Time
 }

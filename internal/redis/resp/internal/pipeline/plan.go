@@ -33,8 +33,9 @@ const (
 	LoggedValueBytesMax = 4 << 10
 )
 
-// A few simple requests in turn cost less than one that combines them, and take about as long. turnsMax replaces a transaction
-// or a read in the log, and programTurnsMax a program across groups.
+// A few simple requests in turn cost less than one that combines them, and take about as long. So commands travel in up to
+// turnsMax requests for one shard each, or for only reads or only writes. If the alternative is a program across groups, the
+// limit is programTurnsMax. Commands that would need more requests share one.
 const (
 	turnsMax        = 2
 	programTurnsMax = 3

@@ -8,8 +8,8 @@ import "time"
 func (c *command) mayBeSkipped() bool { return (c.IsOrdered && c.IsWrite) || c.kind == kindMessage }
 
 // FollowsFailedWrite reports whether a write that bypasses the pipeline must be skipped.
-func (p *Pipeline) FollowsFailedWrite(receivedAt time.Time) bool {
-	return receivedAt.Before(p.writeFailedAt)
+func (p *Pipeline) FollowsFailedWrite(arrival Arrival) bool {
+	return arrival.ReadAt.Before(p.writeFailedAt)
 }
 
 // RecordFailedWrite records the failure of a write that has bypassed the pipeline, and follows all commands in it.

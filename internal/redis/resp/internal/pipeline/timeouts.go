@@ -63,10 +63,10 @@ func (p *Pipeline) RecordOutcome(now time.Time, shards []shardmap.ShardID, code 
 	p.timeouts.recordOutcome(now, shards, len(shards) > 1, code)
 }
 
-// ForgetFailures drops the failures that happened before the given time. All earlier commands must have ended.
-func (p *Pipeline) ForgetFailures(received time.Time) {
-	p.timeouts.forget(received)
-	if !p.FollowsFailedWrite(received) {
+// ForgetFailures drops the failures that happened before an arrival. All earlier commands must have ended.
+func (p *Pipeline) ForgetFailures(arrival Arrival) {
+	p.timeouts.forget(arrival.ReceivedAt)
+	if !p.FollowsFailedWrite(arrival) {
 		p.writeFailedAt = time.Time{}
 	}
 }
