@@ -9,6 +9,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
@@ -28,7 +29,10 @@ func TestAViewFailsBeforeWritesDo(t *testing.T) {
 		overwrite()
 		mustBeNil(t, kv.View(ctx, func(v *client.View) error {
 			wait.For(t, "the view keeps old files", func() bool { overwrite(); return pinnedBytes(0)+pinnedBytes(1) > 0 })
-			time.Sleep(time.Minute)
+			for range size.Choose(t, 1, 60) {
+				overwrite()
+				time.Sleep(time.Minute)
+			}
 			succeed(v.Count(ctx))(t)
 			for _, d := range disks {
 				d.free.Store(512<<20 + 20_000) // just above the reserve

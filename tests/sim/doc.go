@@ -177,7 +177,7 @@
 //	All or Nothing         a transaction is undone exactly if an operation of its branch fails (undone.go)
 //	Backup                 a backup can be rebuilt, and holds the keys of one point in an order of all
 //	                       transactions that respects each client's own order (backup.go, txn_check.go)
-//	Views                  are equal at leader and spare, have all acknowledged writes, and are checked like backups
+//	Views                  are equal at leader, spare and in a restore to their cut, have all acknowledged writes, and are checked like backups
 //	                       (views.go)
 //	Ranges                 of two transactions that each need a range to be empty and write into it, one fails
 //	                       (ranges.go)

@@ -69,8 +69,8 @@ func TestMergedPages(t *testing.T) {
 
 func TestViews(t *testing.T) {
 	total := runSeeds(t, Options{Views: true}, "make sim ONLY=views")
-	if total.Views < 10 || slices.Contains([]int{total.CheckedReads, total.Seats, total.Moved, total.Crashes}, 0) {
-		t.Errorf("want many views, and some checked reads, seats, moves and crashes: %+v", total)
+	if total.Views < 10 || slices.Contains([]int{total.RebuiltViews, total.CheckedReads, total.Seats, total.Moved, total.Crashes}, 0) {
+		t.Errorf("want many views, and some rebuilt ones, checked reads, seats, moves and crashes: %+v", total)
 	}
 	// In these runs, a spare applies entries from both sides of a cut at once.
 	for _, seed := range []uint64{25, 78, 122} {

@@ -45,6 +45,9 @@ type viewer struct {
 	node    *node
 	options snapshot.Options
 	opening *snapshot.Opening
+	copies  *viewCopies
+	// cut is that of the latest opening.
+	cut     int64
 	beganAt time.Duration
 	// read has a get for each key of the view.
 	read *op
@@ -58,7 +61,12 @@ func beginViews(w *world) {
 			}
 		})
 	}
-	every(viewEvery, func(n *node) { newViewer(n).open() })
+	copies := beginViewCopies(w)
+	every(viewEvery, func(n *node) {
+		v := newViewer(n)
+		v.copies = copies
+		v.open()
+	})
 	every(viewEvery, func(n *node) { newViewer(n).askPositions() })
 	every(seatEvery, (&seat{w: w}).turn)
 }
@@ -117,6 +125,9 @@ func (v *viewer) open() {
 	}
 	v.sendAll(requests, func(responses []*flotillav1.Response) {
 		for i, r := range responses {
+			if q := requests[i].Snapshot; q.Step == flotillav1.Snapshot_CUT {
+				v.cut = q.Cut
+			}
 			if r != nil {
 				v.opening.Take(requests[i], r)
 			} else if v.opening.Fail(requests[i]) == snapshot.Fatal {
@@ -207,6 +218,7 @@ func (v *viewer) finish(responses []*flotillav1.Response) {
 		}
 		results = append(results, a)
 	}
+	v.copies.offer(v, results)
 	o.backup = true
 	v.record(results, &w.counts.Views)
 }

@@ -103,8 +103,8 @@ type Counts struct {
 	Merged, MergedKeys int
 	// DeposedScans counts the first scans of locks at leaders that did not know of their successors.
 	DeposedScans int
-	// Backups counts completed backups, and Views the views that were read.
-	Backups, Views int
+	// Backups counts completed backups, Views the views that were read, and RebuiltViews those compared with a restore.
+	Backups, Views, RebuiltViews int
 	// CheckedReads counts those that have passed their check, and Seats the transactions whose ranges were empty.
 	CheckedReads, Seats int
 	// Turns counts the Resolves of shared transactions that name a predecessor.
@@ -180,6 +180,7 @@ func (c *Counts) Add(o Counts) {
 	c.Mismatches += o.Mismatches
 	c.Backups += o.Backups
 	c.Views += o.Views
+	c.RebuiltViews += o.RebuiltViews
 	c.CheckedReads += o.CheckedReads
 	c.Seats += o.Seats
 	c.Turns += o.Turns

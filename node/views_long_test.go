@@ -1,0 +1,7 @@
+//go:build long
+
+package node
+
+import "testing"
+
+func TestLongAViewFailsBeforeWritesDo(t *testing.T) { TestAViewFailsBeforeWritesDo(t) }
