@@ -29,7 +29,7 @@ func TestAViewFailsBeforeWritesDo(t *testing.T) {
 		overwrite()
 		mustBeNil(t, kv.View(ctx, func(v *client.View) error {
 			wait.For(t, "the view keeps old files", func() bool { overwrite(); return pinnedBytes(0)+pinnedBytes(1) > 0 })
-			for range size.Choose(t, 1, 60) {
+			for range size.Choose(t, 1, 58) { // A test may take an hour of virtual time.
 				overwrite()
 				time.Sleep(time.Minute)
 			}

@@ -182,7 +182,7 @@ func (j *job) scanTogether(c coverage, scan *flotillav1.Scan, restart func(), vi
 	}
 	receivedAt := j.c.pipe.arrival.ReceivedAt
 	defer func() { j.c.pipe.arrival.ReceivedAt = receivedAt }()
-	err := j.c.pipe.lane.ReadTogether(j.c.server.options.RequestTimeout, scope, func(s *snapshot.Snapshot) error {
+	err := j.c.pipe.lane.ReadTogether(max(j.c.pipe.timeLeft(nil /* shards */), stepTimeMin), scope, func(s *snapshot.Snapshot) error {
 		restart()
 		j.snapshotErr = nil
 		if j.eachShard(covered, s, newOp, visit) {
@@ -192,6 +192,7 @@ func (j *job) scanTogether(c coverage, scan *flotillav1.Scan, restart func(), vi
 		return cmp.Or(j.snapshotErr, errReplied)
 	})
 	if err != nil && !errors.Is(err, errReplied) {
+		j.c.pipe.recordOutcome(nil /* shards */, codeOf(err))
 		j.fail(faultText(nil, err))
 	}
 	return err == nil

@@ -140,3 +140,19 @@ func TestClusterClientsWaitOnlyForTheirShards(t *testing.T) {
 	dial(t, finder).sendLines("SET slow 1; RPUSH fast 1")
 	wait.For(t, "the later write has taken effect", func() bool { return nodes.versions([][]byte{[]byte("fast")})[0] > 0 })
 }
+
+func TestCommandsInStepsShareTheTimeoutOfTheirPipeline(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		s, m := startModel(t, 64, func(o *Options) { o.RequestTimeout = requestTimeoutDefault })
+		m.fail = func(q *flotillav1.Request) (*flotillav1.Response, error) {
+			time.Sleep(time.Duration(q.TimeoutMs) * time.Millisecond)
+			return &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}, nil
+		}
+		c, began := dial(t, s.Addr().String()), time.Now()
+		c.sendLines("SET a 1; WATCH b; WATCH c; WATCH d")
+		c.expectReplies("-NOTAPPLIED", "-NOTAPPLIED", "-NOTAPPLIED", "-NOTAPPLIED")
+		if took := time.Since(began); took > 3*time.Second {
+			t.Errorf("the pipeline has failed after %v, want at most the read timeout of 3 s", took)
+		}
+	})
+}

@@ -55,7 +55,7 @@ func WorthTrying(timeLeft, fullTimeout time.Duration) bool {
 
 // TimeLeft returns the timeout for a request that bypasses the pipeline. If it is 0, the request should fail.
 func (p *Pipeline) TimeLeft(shards []shardmap.ShardID, received time.Time) time.Duration {
-	return p.timeouts.timeLeft(shards, len(shards) > 1, received, false /* isBulk */)
+	return min(p.timeouts.timeLeft(shards, len(shards) > 1, received, false /* isBulk */), p.timeouts.leftInOrder(received))
 }
 
 // RecordOutcome records the result of a request that has bypassed the pipeline.
