@@ -110,7 +110,7 @@ func (b *bundler) describe(now time.Time, c *Call) *bundle.Candidate {
 	routes, d := &b.router.routes, &b.candidate
 	*d = bundle.Candidate{
 		Groups: d.Groups[:0], ClusterGroups: len(routes.current.Groups) - 1, // One is the config group.
-		Ops: len(c.Request.GetOps()), Bytes: c.Bytes, Deadline: c.Deadline,
+		Ops: len(c.Request.GetOps()), Bytes: c.Bytes, Deadline: c.Deadline, IsPipeline: c.Request.GetDivisible(),
 		LockedKeys: d.LockedKeys[:0], Results: bundle.Results{SkipsPutVersions: c.Blind, SkipsAllVersions: c.Request.GetSkipVersions()},
 	}
 	for _, shard := range c.laneShards {
@@ -225,7 +225,7 @@ func (t *transaction) hasMemberInDoubt() bool { return t.bundle != nil && t.bund
 
 // mustDissolve reports whether a transaction is a bundle that must not be repeated after an attempt has failed.
 func (t *transaction) mustDissolve(cause Cause) bool {
-	// The members of a shared bundle may not need the group that has failed.
+	// The members of a shared bundle do not need its home if they take ordinary locks.
 	return t.hasMemberInDoubt() || (t.bundle != nil && (flotillav1.Code(cause) == flotillav1.Code_MOVED || t.avoidsSharedHome))
 }
 

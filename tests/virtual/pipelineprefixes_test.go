@@ -205,18 +205,25 @@ func TestAGroupThatIsDownDelaysOnlyItsConnections(t *testing.T) {
 				}
 				return time.Since(began), fault
 			}
-			c.Isolate(victim)
 			var sending sync.WaitGroup
+			if _, group := c.Locate(downTag); group == c.Map().Shards[0].Group {
+				c.Isolate(victim) // Under load, it would leave keys marked.
+			} else {
+				sending.Go(func() {
+					time.Sleep(time.Second)
+					c.Isolate(victim)
+				})
+			}
 			for n := range 18 {
 				redis, form, usesVictim := connTo(c, (victim+1+n%2)%5), []string{"SET %s 1", "GET %s", "RPUSH %s 1"}[n%3], n < 6
 				sending.Go(func() {
 					defer redis.close()
-					for end := time.Now().Add(4 * time.Second); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+					for end := time.Now().Add(4 * time.Second); time.Now().Before(end); time.Sleep(25 * time.Millisecond) {
 						if usesVictim {
 							if took, _ := send(redis, []string{downTag + "own", healthy[0] + "own", healthy[1] + "own"}, form); took > readTimeout {
 								t.Errorf("%q with group %d, which is down, took %v", form, down, took)
 							}
-						} else if took, err := send(redis, healthy[:3], form); err != nil || took > time.Second/2 {
+						} else if took, err := send(redis, healthy[:3], form); err != nil || took > 200*time.Millisecond {
 							t.Errorf("%q without group %d, which is down, took %v (error %v)", form, down, took, err)
 							return
 						}

@@ -16,7 +16,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/protocol/refusals"
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // randomCommand returns a command on a few keys, which are in different shards.
@@ -206,10 +205,6 @@ func TestRenamingLosesNoWrite(t *testing.T) {
 	if total != incrementCount.Load() {
 		t.Errorf("%d of %d increments are left", total, incrementCount.Load())
 	}
-}
-
-func shardNumber(key string, shards int) uint64 {
-	return uint64(shardmap.Shard([]byte(key), shards))
 }
 
 // TestManyScriptsShareRequests checks that calls of a long script are merged, even in the first pipeline of a

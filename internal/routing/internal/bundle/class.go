@@ -20,6 +20,8 @@ type Candidate struct {
 	Deadline   time.Time
 	// IsShared is true for a write whose locks do not exclude those of other such writes.
 	IsShared bool
+	// IsPipeline is true for a read that holds several commands of a Redis connection.
+	IsPipeline bool
 	// LockedKeys is empty for such a write, and for a read that takes no locks. The scheduler may reorder it.
 	LockedKeys []Key
 	// IsLockingRead is true for a read whose keys keep changing. The rules for writes apply to it.
@@ -52,7 +54,7 @@ const (
 // class is what the members of a bundle have in common: the groups that they use and, for writes, a hot key. A key is hot
 // if several writes in progress use it, so that they would otherwise queue for its lock.
 type class struct {
-	// groups is a hash of their groups. It is 0 for reads and shared writes that use most groups.
+	// groups is a hash of their groups. It is 0 for reads that use most groups.
 	groups   uint64
 	isShared bool
 
@@ -79,13 +81,13 @@ func (c *Candidate) mayGain() bool {
 	return len(c.Groups) > 1 && c.weight() <= MemberOpsMax && c.Bytes <= memberBytesMax
 }
 
-// classOfUnqueued returns the class of a read or a shared write, which do not queue for each other. A write that waits for
-// results must not be in doubt because of a group that it does not need.
+// classOfUnqueued returns the class of a read or a shared write, which do not queue for each other. A pipeline must not wait
+// for a group that it does not need, because its connection would wait too.
 func classOfUnqueued(c *Candidate) (result class) {
 	if c.IsShared {
 		result = class{isShared: true, results: c.Results}
 	}
-	if 2*len(c.Groups) <= c.ClusterGroups || (c.IsShared && !c.Results.SkipsAll) {
+	if 2*len(c.Groups) <= c.ClusterGroups || c.IsShared || c.IsPipeline {
 		result.groups = hashOf(c.Groups)
 	}
 	return result

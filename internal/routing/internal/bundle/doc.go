@@ -6,14 +6,14 @@
 //
 // # Reads
 //
-// Reads of the same groups form a class. So do all reads that use most groups of the cluster.
+// Reads of the same groups form a class. So do all reads that use most groups of the cluster, except pipelines.
 //
 //   - They are bundled only under load, because otherwise the wait costs more than it saves.
 //   - A bundle waits for the previous one for at most 20 ms, or a third of the usual duration.
 //   - A member waits for keys and groups that only others need. So it leaves if its bundle is unusually slow.
 //   - If a bundle serves less than half of its members, the class makes no bundles for a second.
 //
-// The same rules apply to shared writes, which do not queue on a key. Those that wait for results need the same groups.
+// The same rules apply to shared writes, which do not queue on a key. They need the same groups.
 //
 // # Other writes
 //
