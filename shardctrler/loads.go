@@ -65,21 +65,26 @@ func addLoads(a, b *flotillav1.ShardLoad) *flotillav1.ShardLoad {
 // group.
 func groupLoads(m *shardmap.Map, groups []*flotillav1.GroupStatus, reports []nodeResponse) (loads []*flotillav1.GroupLoad) {
 	led, atFollowers := make(map[uint64]*flotillav1.GroupLoad), followerLoads(receivedReports(reports))
+	requests := make(map[uint64]float64)
 	for _, r := range reports {
 		for _, l := range r.report.GetLoads() {
 			if isLeaderOf(r.node, groups, l.Group) {
 				led[l.Group] = l
+				requests[l.Group] += l.RequestsPerS
 			}
+		}
+		for _, l := range r.report.GetFollowerLoads() {
+			requests[l.Group] += l.RequestsPerS
 		}
 	}
 	for _, g := range groups {
-		if led[g.Id] == nil && atFollowers[g.Id] == nil {
+		if _, isReported := requests[g.Id]; !isReported {
 			continue
 		}
 		ownShards := slices.DeleteFunc(sumByShard(led[g.Id].GetShards(), atFollowers[g.Id]), func(s *flotillav1.ShardLoad) bool {
 			return s.Shard >= uint64(len(m.Shards)) || uint64(m.Shards[s.Shard].Group) != g.Id
 		})
-		loads = append(loads, &flotillav1.GroupLoad{Group: g.Id, MeasuredMs: led[g.Id].GetMeasuredMs(), Shards: ownShards})
+		loads = append(loads, &flotillav1.GroupLoad{Group: g.Id, MeasuredMs: led[g.Id].GetMeasuredMs(), Shards: ownShards, RequestsPerS: requests[g.Id]})
 	}
 	return loads
 }

@@ -16,16 +16,16 @@ func TestReadsAtFollowersCount(t *testing.T) {
 	atLeader := []*flotillav1.ShardLoad{{Shard: 7, ReadsPerS: 100, LocalReadsPerS: 40, HotKeys: []*flotillav1.HotKey{{Key: []byte("a"), Share: 1}}}}
 	atFollowers := []*flotillav1.ShardLoad{{Shard: 7, ReadsPerS: 300, HotKeys: []*flotillav1.HotKey{{Key: []byte("b"), Share: 0.5}, {Key: []byte("a"), Share: 0.5}}}}
 	reports := []*flotillav1.NodeReport{
-		{NodeId: 1, Groups: []*flotillav1.GroupStatus{{Id: 2}}, Loads: []*flotillav1.GroupLoad{{Group: 2, Shards: atLeader}}},
-		{NodeId: 2, FollowerLoads: []*flotillav1.GroupLoad{{Group: 2, Shards: atFollowers}}},
+		{NodeId: 1, Groups: []*flotillav1.GroupStatus{{Id: 2}}, Loads: []*flotillav1.GroupLoad{{Group: 2, Shards: atLeader, RequestsPerS: 100.5}}},
+		{NodeId: 2, FollowerLoads: []*flotillav1.GroupLoad{{Group: 2, Shards: atFollowers, RequestsPerS: 302}}},
 	}
 	if loads := observedGroups(reports)[0].Loads; len(loads) != 1 || loads[0].Reads != 400 {
 		t.Errorf("the planner sees %+v, want 400 reads", loads)
 	}
 	m := &shardmap.Map{Shards: slices.Repeat([]shardmap.Assignment{{Group: 2}}, 8)}
 	shown := groupLoads(m, []*flotillav1.GroupStatus{{Id: 2, LeaderNode: 1}}, []nodeResponse{{node: 1, report: reports[0]}, {node: 2, report: reports[1]}})
-	if len(shown) != 1 || shown[0].Shards[0].ReadsPerS != 400 {
-		t.Errorf("the status has %v, want 400 reads", shown)
+	if len(shown) != 1 || shown[0].Shards[0].ReadsPerS != 400 || shown[0].RequestsPerS != 402.5 {
+		t.Errorf("the status has %v, want 400 reads, and 402.5 requests in all", shown)
 	}
 	if keys := sumByShard(atLeader, atFollowers)[0].HotKeys; len(keys) != 2 || string(keys[0].Key) != "a" || keys[0].Share != 0.625 {
 		t.Errorf("the hottest keys are %v, want two, with a first at a share of 0.625", keys)

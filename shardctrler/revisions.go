@@ -23,9 +23,11 @@ const (
 	readyPauseFactor = 1000
 	readyPauseMax    = 10 * time.Second
 	// busyFor is how long after its last Raft activity a group is still examined for moves and transactions. It must
-	// cover two delays: one second until a waiting move or transaction is first reported, and five seconds until a size
-	// estimate reflects a write. A group stays busy for as long as it reports a move or transaction.
+	// exceed the second until a waiting move or transaction is first reported. A group stays busy for as long as it
+	// reports one.
 	busyFor = 6 * time.Second
+	// sizesEvery is how often all groups are asked for their size. Flushes and compactions change it without any Raft activity.
+	sizesEvery = 2 * time.Second
 	// fullScanEvery is how often all groups are asked for their load. Otherwise only the busy groups are asked. That
 	// misses stale reads, which cause load without any Raft activity.
 	fullScanEvery = 30 * time.Second
@@ -55,8 +57,10 @@ type revisionTracker struct {
 	busy map[raft.GroupID]*trackedGroup
 	// fullScanAt is when the method loads last examined all groups.
 	fullScanAt time.Time
-	moves      []*flotillav1.MoveReport
-	waits      []*flotillav1.TxnWait
+	// sizesAt is when the sizes of all groups were last updated.
+	sizesAt time.Time
+	moves   []*flotillav1.MoveReport
+	waits   []*flotillav1.TxnWait
 
 	// incomplete is true if the last refresh could not reach all groups.
 	incomplete bool
@@ -131,7 +135,7 @@ func (v *revisionTracker) loads(shards ShardReporter) (loads []*flotillav1.Group
 			continue
 		}
 		load := shards.Load(id, g.term, true /* keys */)
-		g.hasLoad = len(load.GetShards()) > 0
+		g.hasLoad = len(load.GetShards()) > 0 || load.GetRequestsPerS() > 0
 		if g.hasLoad {
 			loads = append(loads, load)
 			v.busy[id] = g
@@ -203,9 +207,16 @@ func (v *revisionTracker) recordLedGroup(c *Controller, st *GroupStatus) {
 	}
 }
 
-// updateSizes refreshes the sizes of the busy groups. An estimate reflects a write only after a few seconds.
+// updateSizes refreshes the sizes of all groups, if that is due.
 func (v *revisionTracker) updateSizes(shards ShardReporter) {
-	for id, g := range v.busy {
+	if v.refreshedAt.Sub(v.sizesAt) < sizesEvery {
+		return
+	}
+	v.sizesAt = v.refreshedAt
+	for id, g := range v.groups {
+		if g.status == nil || id == raft.ConfigGroup {
+			continue
+		}
 		if size := shards.Size(id); size != g.status.Size {
 			status := proto.CloneOf(g.status)
 			status.Size = size
@@ -227,9 +238,7 @@ func (v *revisionTracker) collectWaits(shards ShardReporter) {
 		v.moves = append(v.moves, moves...)
 		waits := shards.TxnWaits(id)
 		v.waits = append(v.waits, waits...)
-		// A size estimate can take longer than busyFor, and a warning must not outlast its cause.
-		hasWarning := g.status.Size.GetNearlyFullEtcds() > 0
-		if len(moves)+len(waits) == 0 && !g.hasLoad && !hasWarning && v.refreshedAt.Sub(g.activeAt) >= busyFor {
+		if len(moves)+len(waits) == 0 && !g.hasLoad && v.refreshedAt.Sub(g.activeAt) >= busyFor {
 			delete(v.busy, id)
 		}
 	}

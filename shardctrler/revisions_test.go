@@ -159,23 +159,23 @@ func TestAStuckWorkerForgetsNothing(t *testing.T) {
 	})
 }
 
-// The estimate that ends a warning may be ready only after the group has become idle.
-func TestAWarningOfAnIdleGroupEnds(t *testing.T) {
+// A compaction changes the size of a group long after its last write.
+func TestTheSizeOfAnIdleGroupIsCurrent(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := &quietNode{sizes: make(map[raft.GroupID]*flotillav1.GroupSize)}
 		c := New(Options{Home: n, Shards: n})
 		c.Attach(Identity{ClusterID: "c", Node: 1}, n)
 		var observer nodeGroups
-		for _, want := range []uint64{1, 1, 0} {
-			n.sizes[5] = &flotillav1.GroupSize{NearlyFullEtcds: want}
+		for _, want := range []uint64{2000, 2000, 2000, 1000} {
+			n.sizes[5] = &flotillav1.GroupSize{Bytes: want}
 			time.Sleep(busyFor)
 			r, err := c.GetNodeReport(t.Context(), &flotillav1.GetNodeReportRequest{GroupsAfter: &observer.revision})
 			if err != nil {
 				t.Fatal(err)
 			}
 			observer.record(r, make(map[uint64]bool))
-			if got := observer.groups[5].Size.NearlyFullEtcds; got != want {
-				t.Errorf("the observer knows of %d nearly full etcds, want %d", got, want)
+			if got := observer.groups[5].Size.Bytes; got != want {
+				t.Errorf("the observer knows of %d bytes, want %d", got, want)
 			}
 		}
 	})

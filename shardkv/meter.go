@@ -30,6 +30,8 @@ const (
 	// loadsPerBlock is the number of a report's shards that are allocated together. One scan can put all shards into
 	// the report, and each move asks for several reports.
 	loadsPerBlock = 64
+	// idleRate is the number of requests a second below which a group counts as idle. An average never decays to 0.
+	idleRate = 0.05
 	// hotLoadStart is the load (operations a second, plus a share for their bytes and time) at which a shard starts to
 	// count requests by key.
 	hotLoadStart = 100
@@ -297,6 +299,10 @@ func (m *meter) load(group raft.GroupID, term raft.Term, now time.Time, withHotK
 	for i, s := range m.all {
 		reads, writes := s.reads()/totalWeight, s.averages[writeOps].sum/totalWeight
 		timed := s.averages[timedMicros].sum / totalWeight
+		groupLoad.RequestsPerS += reads
+		if term != 0 { // A follower redirects its writes to the leader, which counts them.
+			groupLoad.RequestsPerS += writes
+		}
 		if reads+writes+timed/cost.OperationMicros < 0.5 {
 			continue
 		}
@@ -313,6 +319,9 @@ func (m *meter) load(group raft.GroupID, term raft.Term, now time.Time, withHotK
 			shardLoad.HotKeys = k.hottest()
 		}
 		groupLoad.Shards = append(groupLoad.Shards, shardLoad)
+	}
+	if groupLoad.RequestsPerS < idleRate {
+		groupLoad.RequestsPerS = 0
 	}
 	return groupLoad
 }
@@ -373,7 +382,7 @@ func (s *Server) FollowerLoads(withHotKeys bool) (loads []*flotillav1.GroupLoad)
 		if g.meter.blocks.Load() == nil || g.leads() {
 			return true
 		}
-		if load := s.Load(g.id, 0 /* term */, withHotKeys); len(load.GetShards()) > 0 {
+		if load := s.Load(g.id, 0 /* term */, withHotKeys); len(load.GetShards()) > 0 || load.GetRequestsPerS() > 0 {
 			for _, shardLoad := range load.Shards {
 				shardLoad.WritesPerS = 0 // The writes were redirected to the leader, which counts them.
 			}

@@ -60,8 +60,12 @@ func TestRatesFollowTheRequests(t *testing.T) {
 		t.Errorf("after forty seconds with 30 reads a second the load is %v, want about that rate", s)
 	}
 	got = m.simulate(&now, 120 /* seconds */, 0 /* perSecond */, nil)
-	if len(got.Shards) != 0 {
-		t.Errorf("after two minutes without requests the load is %v, want no shards", got)
+	if len(got.Shards) != 0 || got.RequestsPerS != 0 {
+		t.Errorf("after two minutes without requests the load is %v, want none", got)
+	}
+	got = m.simulate(&now, 60 /* seconds */, 10 /* perSecond */, func(i int) *requests.Request { return meterRequest(shardmap.ShardID(i%200), "k", i%4 == 0, 1) })
+	if len(got.Shards) != 0 || math.Abs(got.RequestsPerS-10) > 0.1 {
+		t.Errorf("with 10 requests a second on 200 shards the load is %v, want only their sum", got)
 	}
 }
 

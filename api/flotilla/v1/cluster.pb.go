@@ -3847,7 +3847,10 @@ type GroupLoad struct {
 	// measured_ms is how long the leader has been counting.
 	MeasuredMs int64 `protobuf:"varint,2,opt,name=measured_ms,json=measuredMs,proto3" json:"measured_ms,omitempty"`
 	// shards lists the shards that get at least one request in two seconds or cost as much, in ascending order.
-	Shards        []*ShardLoad `protobuf:"bytes,3,rep,name=shards,proto3" json:"shards,omitempty"`
+	Shards []*ShardLoad `protobuf:"bytes,3,rep,name=shards,proto3" json:"shards,omitempty"`
+	// requests_per_s counts the reads and writes of all shards, also of those that are not listed. It is 0 below one
+	// request in 20 seconds.
+	RequestsPerS  float64 `protobuf:"fixed64,4,opt,name=requests_per_s,json=requestsPerS,proto3" json:"requests_per_s,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3901,6 +3904,13 @@ func (x *GroupLoad) GetShards() []*ShardLoad {
 		return x.Shards
 	}
 	return nil
+}
+
+func (x *GroupLoad) GetRequestsPerS() float64 {
+	if x != nil {
+		return x.RequestsPerS
+	}
+	return 0
 }
 
 // ShardLoad is one shard's part of a GroupLoad, averaged over a few seconds.
@@ -8304,12 +8314,13 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\bspent_us\x18\x0e \x01(\x03R\aspentUs\x12\x15\n" +
 	"\x06log_us\x18\x0f \x01(\x03R\x05logUs\x12\x12\n" +
 	"\x04user\x18\x10 \x01(\tR\x04userB\b\n" +
-	"\x06_shard\"r\n" +
+	"\x06_shard\"\x98\x01\n" +
 	"\tGroupLoad\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x1f\n" +
 	"\vmeasured_ms\x18\x02 \x01(\x03R\n" +
 	"measuredMs\x12.\n" +
-	"\x06shards\x18\x03 \x03(\v2\x16.flotilla.v1.ShardLoadR\x06shards\"\x83\x02\n" +
+	"\x06shards\x18\x03 \x03(\v2\x16.flotilla.v1.ShardLoadR\x06shards\x12$\n" +
+	"\x0erequests_per_s\x18\x04 \x01(\x01R\frequestsPerS\"\x83\x02\n" +
 	"\tShardLoad\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\x04R\x05shard\x12\x1e\n" +
 	"\vreads_per_s\x18\x02 \x01(\x04R\treadsPerS\x12 \n" +
