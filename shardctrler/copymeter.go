@@ -1,6 +1,7 @@
 package shardctrler
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -47,6 +48,8 @@ type copySize struct {
 // copyState is the reported state of a copy that is running or expected.
 type copyState struct {
 	copySize
+	// total is the exact number of bytes to receive, or 0 if it is unknown. The source of a move learns it from its digest.
+	total int64
 	// firstPassDone is true once all data has been copied, and only later changes remain. After that, the count of
 	// received bytes may fall without a failure.
 	firstPassDone bool
@@ -118,12 +121,20 @@ func (m *copyMeter) update(now time.Time, openCopies map[copyKey]copyState, hasA
 	if now.Sub(m.grewAt) >= activityAfter {
 		p.Activity = work
 	}
+	m.addLeft(p)
+	return p
+}
+
+// addLeft adds what the open copies have yet to receive.
+func (m *copyMeter) addLeft(p *flotillav1.CopyProgress) {
 	expansion := m.expansionRatio()
-	for key, c := range openCopies {
-		// If a copy has outgrown its estimate, assume that 5 % more is left, so that it does not look complete.
-		p.LeftBytes += uint64(max(int64(float64(c.stored)*expansion)-c.received, c.received/20))
-		if float64(c.received) > 2*float64(c.stored)*m.finished.ratio()+sizeErrorBytes {
-			p.Underestimated = true
+	// excess is what copies of unknown size have received beyond their estimates.
+	excess := int64(0)
+	for key, c := range m.openCopies {
+		p.LeftBytes += uint64(max(0, c.expected(expansion)-c.received))
+		if estimate := c.expected(m.finished.ratio()); c.total == 0 && !c.firstPassDone {
+			excess += max(0, c.received-estimate)
+			p.Underestimated = p.Underestimated || c.received > 2*estimate+sizeErrorBytes
 		}
 		if key.node == 0 {
 			p.ShardsLeft++
@@ -131,7 +142,12 @@ func (m *copyMeter) update(now time.Time, openCopies map[copyKey]copyState, hasA
 			p.ReplicasLeft++
 		}
 	}
-	return p
+	p.Underestimated = p.Underestimated || uint64(excess) > p.LeftBytes
+}
+
+// expected returns how many bytes the copy will have received at its end, given the bytes that are sent for each stored one.
+func (c copyState) expected(expansion float64) int64 {
+	return cmp.Or(c.total, int64(float64(c.stored)*expansion))
 }
 
 // isCopyingReplica reports whether an ordered copy of a replica is open.
@@ -164,10 +180,10 @@ func (m *copyMeter) closeEnded(now time.Time, openCopies map[copyKey]copyState, 
 			continue
 		}
 		ended = true
-		m.doneBytes += max(0, int64(float64(c.stored)*expansion)-a.furthestBytes)
+		m.doneBytes += max(0, c.expected(expansion)-a.furthestBytes)
 		if c.received > 0 && c.stored > 0 {
 			m.finished.stored += c.stored
-			m.finished.received += c.received
+			m.finished.received += max(c.received, c.total)
 		}
 	}
 	return ended
@@ -182,6 +198,7 @@ func (m *copyMeter) addReceived(now time.Time, openCopies map[copyKey]copyState)
 	}
 	for key, c := range openCopies {
 		a, receivedBefore := m.history[key], m.openCopies[key].received
+		c.total = cmp.Or(c.total, m.openCopies[key].total)
 		if a.advancedAt.After(m.advancedAt) {
 			m.advancedAt = a.advancedAt // A pause between two attempts is no progress.
 		}
@@ -189,10 +206,10 @@ func (m *copyMeter) addReceived(now time.Time, openCopies map[copyKey]copyState)
 		case c.received == 0 || c.firstPassDone:
 			// Either a report is missing, or the data has arrived and the copy is catching up.
 			c.received = max(c.received, receivedBefore)
-			openCopies[key] = c
 		case c.received < receivedBefore:
 			a.restarts++
 		}
+		openCopies[key] = c
 		if a.restarts == 1 && c.received > receivedBefore {
 			m.advancedAt = now
 		}
@@ -213,9 +230,9 @@ func (m *copyMeter) addReceived(now time.Time, openCopies map[copyKey]copyState)
 func (m *copyMeter) expansionRatio() float64 {
 	sum := m.finished
 	for _, c := range m.openCopies {
-		if c.stored > 0 && c.received > c.stored && float64(c.received)/float64(c.stored) > m.finished.ratio() {
+		if sent := max(c.received, c.total); c.stored > 0 && float64(sent)/float64(c.stored) > m.finished.ratio() {
 			sum.stored += c.stored
-			sum.received += c.received
+			sum.received += sent
 		}
 	}
 	return sum.ratio()
@@ -247,6 +264,8 @@ type copySet struct {
 	behind map[copyKey]bool
 	// work is the current activity of moves besides copying.
 	work activity
+	// verifying counts the shards that are at their targets, and are only being verified. They are not open copies.
+	verifying uint64
 }
 
 // runningCopies returns the copies that have been ordered. It leaves out those of the config group, which are tiny.
@@ -267,7 +286,11 @@ func runningCopies(s *topology.State, sizes map[raft.GroupID]*flotillav1.GroupSi
 		}
 	}
 	for shard, m := range s.MovingShards() {
-		c.addShard(shard, m.To, moveReports[m.ID])
+		if s.Shards[shard].Group == m.To {
+			c.verifying++
+		} else {
+			c.addShard(shard, m.To, moveReports[m.ID])
+		}
 	}
 	snapshots := reportedCopies(reports)
 	for _, g := range s.Groups {
@@ -313,18 +336,14 @@ func (c copySet) addForecast(f planner.Forecast) {
 
 // addShard adds a move. report is nil if the move has not begun.
 func (c copySet) addShard(shard shardmap.ShardID, to raft.GroupID, report *flotillav1.MoveReport) {
-	from := c.state.Shards[shard].Group
-	if from == to {
-		// The shard is already at its target, and is only being verified.
-		return
-	}
-	size := observedSize(c.sizes[from])
+	size := observedSize(c.sizes[c.state.Shards[shard].Group])
 	stored := size.Usual
 	if i := slices.IndexFunc(size.Unusual, func(u topology.ShardSize) bool { return u.Shard == shard }); i >= 0 {
 		stored = size.Unusual[i].Bytes
 	}
 	c.openCopies[copyKey{group: to, shard: shard}] = copyState{
 		copySize:      copySize{stored: int64(stored), received: max(0, report.GetBytesDone())},
+		total:         max(0, report.GetBytesTotal()),
 		firstPassDone: report != nil && report.Phase != phaseImporting,
 	}
 }

@@ -23,7 +23,7 @@ func TestTheCopyMeter(t *testing.T) {
 		{"the start", copies{a: {100, 0}, b: {100, 0}, c: {100, 0}}, 0, 300, 0},
 		{"a copy runs", copies{a: {100, 50}, b: {100, 0}, c: {100, 0}}, 50, 250, 50},
 		{"a report is missing", copies{a: {100, 0}, b: {100, 0}, c: {100, 0}}, 50, 250, 25},
-		{"the data was compressed", copies{a: {100, 300}, b: {100, 0}, c: {100, 0}}, 300, 615, 100},
+		{"the data was compressed", copies{a: {100, 300}, b: {100, 0}, c: {100, 0}}, 300, 600, 100},
 		{"one arrives, and one is given up", copies{c: {100, 100}}, 400, 200, 100},
 		{"a copy begins again", copies{c: {100, 10}}, 400, 290, 80},
 		{"it repeats what it had", copies{c: {100, 90}}, 400, 210, 66},
@@ -37,6 +37,20 @@ func TestTheCopyMeter(t *testing.T) {
 		p := m.update(time.Unix(int64(i), 0), open, func(key copyKey) bool { return key != b }, noActivity)
 		if p.DoneBytes != step.done || p.LeftBytes != step.left || p.BytesPerS != step.rate {
 			t.Errorf("%s: %v, want %d done and %d left at %d", step.what, p, step.done, step.left, step.rate)
+		}
+	}
+}
+
+// The size on a disk says little about a copy, because data is compressed, and small shards are assumed to be equal.
+func TestACopyThatOutgrowsItsEstimate(t *testing.T) {
+	for _, total := range []int64{1000, 0} {
+		var m copyMeter
+		for second := range int64(10) {
+			open := map[copyKey]copyState{{group: 2}: {copySize: copySize{stored: 50, received: 100 * (second + 1)}, total: total}}
+			p := m.update(time.Unix(second, 0), open, nil, noActivity)
+			if want := max(0, total-100*(second+1)); int64(p.LeftBytes) != want || p.Underestimated != (total == 0) {
+				t.Errorf("a total of %d, after %d s: got %v, want %d bytes left, and a lower bound only without a total", total, second, p, want)
+			}
 		}
 	}
 }

@@ -79,6 +79,9 @@ func (l *reconcilerLoop) measureProgress(ctx context.Context, reports []*flotill
 		w.meter.grewAt, w.meter.advancedAt = now, now // Held copies are not stalled.
 	}
 	p := w.meter.update(now, copies.openCopies, copies.hasArrived, copies.work)
+	if len(copies.openCopies) > 0 {
+		p.ShardsLeft += copies.verifying // The queue counts them too.
+	}
 	p.Paused = !isRunning || isHeld
 	if !p.Paused {
 		p.SlowedNodes = nodesWhere(reports, (*flotillav1.NodeReport).GetBackgroundSlowed)

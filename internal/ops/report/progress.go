@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
@@ -22,8 +24,9 @@ type Progress struct {
 	DoneBytes uint64 `json:"done_bytes"`
 	LeftBytes uint64 `json:"left_bytes"`
 	BytesPerS uint64 `json:"bytes_per_s"`
-	// LeftMs is -1 if there is no estimate.
+	// LeftMs and Percent are -1 if there is no estimate.
 	LeftMs       int64  `json:"left_ms"`
+	Percent      int    `json:"percent"`
 	ShardsLeft   uint64 `json:"shards_left"`
 	ReplicasLeft uint64 `json:"replicas_left"`
 	// RepairsLeft counts the damaged replicas that can be repaired. Those that receive a full copy are also among
@@ -39,13 +42,13 @@ type Progress struct {
 
 // ProgressOf returns nil if nothing is being copied or repaired.
 func ProgressOf(s *flotillav1.ClusterStatus) *Progress {
-	p, repairs := copyProgress(s.GetProgress(), s.GetHolds().GetPause() != nil), repairsLeft(s)
+	p, repairs := copyProgress(currentProgress(s), s.GetHolds().GetPause() != nil), repairsLeft(s)
 	if repairs == 0 {
 		return p
 	}
 	text := "repairing " + phrase.Count(repairs, "damaged replica")
 	if p == nil {
-		return &Progress{LeftMs: -1, RepairsLeft: uint64(repairs), Text: text}
+		return &Progress{LeftMs: -1, Percent: -1, RepairsLeft: uint64(repairs), Text: text}
 	}
 	p.RepairsLeft = uint64(repairs)
 	p.Text = text + "; " + p.Text
@@ -63,6 +66,39 @@ func repairsLeft(s *flotillav1.ClusterStatus) (n int) {
 	return n
 }
 
+// currentProgress returns the progress that the leader of the config group has measured, which is about a second older
+// than the moves in the status. If these moves are all that is left, their bytes replace the older ones, so that both agree.
+func currentProgress(s *flotillav1.ClusterStatus) *flotillav1.CopyProgress {
+	p := s.GetProgress()
+	if p == nil || p.ReplicasLeft > 0 || p.Underestimated || p.ShardsLeft != uint64(len(s.Moves)) {
+		return p
+	}
+	left := uint64(0)
+	for _, m := range s.Moves {
+		if m.BytesDone < 0 || m.BytesTotal < 0 {
+			return p
+		}
+		if m.Phase != "verifying" {
+			left += uint64(max(0, m.BytesTotal-m.BytesDone))
+		}
+	}
+	total := max(left, p.DoneBytes+p.LeftBytes)
+	p = proto.CloneOf(p)
+	p.DoneBytes, p.LeftBytes = total-left, left
+	return p
+}
+
+// Percent returns the part of a copy that is done, or -1 if a size is unknown.
+func Percent(done, total int64) int {
+	switch {
+	case done < 0 || total < 0:
+		return -1
+	case total == 0:
+		return 100
+	}
+	return int(100 * min(done, total) / total)
+}
+
 // copyProgress returns nil if nothing is being copied.
 func copyProgress(reported *flotillav1.CopyProgress, isPaused bool) *Progress {
 	subject := copiesText(reported.GetReplicasLeft(), reported.GetShardsLeft())
@@ -70,9 +106,15 @@ func copyProgress(reported *flotillav1.CopyProgress, isPaused bool) *Progress {
 		return nil
 	}
 	p := &Progress{DoneBytes: reported.DoneBytes, LeftBytes: reported.LeftBytes, BytesPerS: reported.BytesPerS, LeftMs: -1, ShardsLeft: reported.ShardsLeft, ReplicasLeft: reported.ReplicasLeft}
+	p.Percent = -1
 	left := bytesize.Text(p.LeftBytes)
-	if reported.Underestimated {
+	switch {
+	case !reported.Underestimated:
+		p.Percent = Percent(int64(p.DoneBytes), int64(max(1, p.DoneBytes+p.LeftBytes)))
+	case p.LeftBytes > 0:
 		left = "at least " + left
+	default:
+		left = "an unknown amount"
 	}
 	p.Text = fmt.Sprintf("copying %s: %s done, %s left", subject, bytesize.Text(p.DoneBytes), left)
 	switch idle := milliseconds(reported.IdleMs); {

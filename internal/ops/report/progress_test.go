@@ -37,3 +37,15 @@ func TestRepairsHaveALineOfProgress(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestProgressAgreesWithTheMoves(t *testing.T) {
+	s := &flotillav1.ClusterStatus{Progress: &flotillav1.CopyProgress{ShardsLeft: 1, DoneBytes: 200, LeftBytes: 800},
+		Moves: []*flotillav1.Move{{BytesDone: 260, BytesTotal: 1000}}}
+	if p := ProgressOf(s); p.Percent != 26 || p.Text != "copying 1 shard: 260 B done, 740 B left" {
+		t.Errorf("got %+v, want the newer figures of the move", p)
+	}
+	s.Progress = &flotillav1.CopyProgress{ReplicasLeft: 1, DoneBytes: 200, BytesPerS: 100, Underestimated: true}
+	if p := ProgressOf(s); p.Percent != -1 || p.LeftMs != -1 || p.Text != "copying 1 replica: 200 B done, an unknown amount left, 100 B/s" {
+		t.Errorf("got %+v, want neither a percentage nor a time", p)
+	}
+}
