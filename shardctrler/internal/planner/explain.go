@@ -314,7 +314,11 @@ func ExplainNode(s *topology.State, o topology.Observed, id raft.NodeID) (*Expla
 	if n.Zone != "" {
 		zone = fmt.Sprintf(" in zone %q", n.Zone)
 	}
-	x.addFact("%s%s has been %v since %s", n.Name, zone, n.State, topology.TimeText(n.Since))
+	if n.State == shardmap.NodeUp && !p.observedNode(id).Alive {
+		x.addFact("%s%s does not respond; it had been up since %s", n.Name, zone, topology.TimeText(n.Since))
+	} else {
+		x.addFact("%s%s has been %v since %s", n.Name, zone, n.State, topology.TimeText(n.Since))
+	}
 	x.addSpeed(p, id)
 	x.addMaintenance(s, n)
 	x.addProbation(p, n)
@@ -333,8 +337,12 @@ func ExplainNode(s *topology.State, o topology.Observed, id raft.NodeID) (*Expla
 	x.addFact("it has replicas of these groups: %s", listText(replicaGroups))
 	x.addFact("it leads these groups: %s; it is the preferred leader of: %s", listText(ledGroups), listText(preferredFor))
 	if use := p.nodeUse(id); use.capacity > 0 {
+		cores := phrase.Count(math.Round(10*use.cores)/10, "core")
+		if p.observedNode(id).HostShareMillicores > 0 {
+			cores = "a share of " + cores + ", because other nodes run on its machine"
+		}
 		x.addFact("it stores %s, and has room for %s more until its disk is %.0f %% full; it has %s",
-			bytesize.Text(use.storedBytes), bytesize.Text(max(0, use.room())), 100*fillMax, phrase.Count(math.RoundToEven(use.cores), "core"))
+			bytesize.Text(use.storedBytes), bytesize.Text(max(0, use.room())), 100*fillMax, cores)
 	}
 	x.addNodeRelief(p, id)
 	if s.Policy.Paused {

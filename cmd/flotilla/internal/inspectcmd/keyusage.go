@@ -13,7 +13,6 @@ import (
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
-	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/keys/tally"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/usage"
@@ -93,7 +92,9 @@ func getUsage(ctx context.Context, cluster *admin.Client, q *flotillav1.GetUsage
 }
 
 func printUsage(out io.Writer, r usage.Report) error {
-	printUsageSummary(out, r)
+	for _, line := range r.Summary() {
+		fmt.Fprintln(out, line)
+	}
 	// An exact report has margins only if a prefix is one of very many.
 	hasMargins := !r.Exact
 	for _, p := range r.Prefixes {
@@ -132,26 +133,6 @@ func printUsage(out io.Writer, r usage.Report) error {
 		printUsageTable(out, append([]string{"database"}, columns...), databases),
 		printUsageTable(out, append([]string{"prefix", "database"}, columns...), prefixes),
 		printUsageTable(out, []string{keyColumn, "database", "type", "elements", "bytes", "share", "shard"}, largest))
-}
-
-func printUsageSummary(out io.Writer, r usage.Report) {
-	total := fmt.Sprintf("%s, %s", phrase.Count(r.Total.Keys, "key"), bytesize.Text(r.Total.Bytes))
-	if !r.Complete {
-		total += " in the shards that answered"
-	}
-	switch {
-	case r.Exact && r.Complete:
-		fmt.Fprintf(out, "%s. Every key was read.\n", total)
-	case r.Exact:
-		fmt.Fprintf(out, "%s.\n", total)
-	default:
-		fmt.Fprintf(out, "About %s (+/- %d keys, %s).\n", total, r.Total.KeysMargin, bytesize.Text(r.Total.BytesMargin))
-		fmt.Fprintf(out, "Estimated from %d keys. The truth is within the margins in 19 of 20 cases.\n", r.KeysRead)
-	}
-	fmt.Fprintln(out, "Bytes are those of names and values, in one replica and before compression.")
-	if r.Restricted {
-		fmt.Fprintln(out, "Only keys that you may read are counted.")
-	}
 }
 
 // printUsageTable prints a table after an empty line, unless it has no rows.

@@ -63,14 +63,14 @@ func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 		fmt.Fprintln(out, survivalText)
 	}
 	printHolds(out, s.Holds)
-	for _, line := range report.MaintenanceTexts(s) {
+	for _, line := range slices.Concat(report.MaintenanceTexts(s), report.DrainTexts(s)) {
 		fmt.Fprintln(out, line)
 	}
 	if p := report.ProgressOf(s); p != nil {
 		fmt.Fprintln(out, p.Text)
 	}
 	fmt.Fprintln(out)
-	if err := PrintNodes(out, s.Nodes, false /* withDetails */); err != nil {
+	if err := PrintNodes(out, s, false /* withDetails */); err != nil {
 		return err
 	}
 	fmt.Fprintln(out)
@@ -153,7 +153,8 @@ func printVerification(out io.Writer, s *flotillav1.ClusterStatus) {
 }
 
 // PrintNodes prints a table of the nodes. The columns for versions and maintenance are optional, because the table is wide.
-func PrintNodes(out io.Writer, nodes []*flotillav1.NodeStatus, withDetails bool) error {
+func PrintNodes(out io.Writer, s *flotillav1.ClusterStatus, withDetails bool) error {
+	nodes, hasUnknownSize := s.Nodes, report.NodesOfUnknownSize(s)
 	columns := []string{"node", "name", "state", "zone", "addr", "resp", "http", "leaders", "replicas"}
 	if withDetails {
 		columns = append(columns, "version", "protocol", "level")
@@ -170,7 +171,11 @@ func PrintNodes(out io.Writer, nodes []*flotillav1.NodeStatus, withDetails bool)
 		if withDetails {
 			cells = append(cells, cmp.Or(n.Version, "-"), cli.IDText(uint64(n.Protocol)), cli.IDText(uint64(n.Level)))
 		}
-		cells = append(cells, SizeCell(n.StoredBytes), SizeCell(n.LedBytes))
+		stored := SizeCell(n.StoredBytes)
+		if hasUnknownSize[n.Node.GetId()] {
+			stored = "-"
+		}
+		cells = append(cells, stored, SizeCell(n.LedBytes))
 		if withMaintenance {
 			cells = append(cells, cmp.Or(report.MaintenanceEnd(n), "-"))
 		}

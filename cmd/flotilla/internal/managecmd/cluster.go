@@ -33,7 +33,7 @@ func NewNodeCommand(g *cli.Globals) *cobra.Command {
 	list := newListCommand(g, "List the nodes with their addresses, replicas and versions", getStatus,
 		func(s *flotillav1.ClusterStatus) any { return report.ConvertAll(s.Nodes, cli.ToNodeJSON) },
 		func(out io.Writer, s *flotillav1.ClusterStatus) error {
-			return inspectcmd.PrintNodes(out, s.Nodes, true /* withDetails */)
+			return inspectcmd.PrintNodes(out, s, true /* withDetails */)
 		})
 	list.Long = `List the nodes. PROTOCOL is the highest feature level that a node's version supports.
 LEVEL is the one that its files are prepared for; see "flotilla upgrade".`
