@@ -79,13 +79,12 @@ func TestLinesAreWhole(t *testing.T) {
 				js[any](p, fmt.Sprintf("document.querySelector('#%s').scrollIntoView() ?? 0", part))
 				p.screenshot(fmt.Sprintf("lines-%d-%s", size[0], part))
 			}
-			for _, query := range []string{"7", "node " + withLongNames().Nodes[3].Name, "group 2"} {
-				p.do(chromedp.SendKeys(chromedp.CSS("#find"), query+"\r"))
+			for _, query := range []string{"shard 7", "node " + withLongNames().Nodes[3].Name, "group 2"} {
+				p.find(query)
 				p.waitText("#why", "it had the lowest load")
 				checkNotCut("why " + query)
 				p.screenshot(fmt.Sprintf("lines-%d-why-%.4s", size[0], query))
 				p.do(chromedp.KeyEvent("\x1b"))
-				js[any](p, "document.querySelector('#find').value = ''")
 			}
 		})
 	}

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/chromedp/cdproto/cdp"
 	"github.com/chromedp/cdproto/emulation"
 	"github.com/chromedp/chromedp"
 
@@ -57,7 +58,7 @@ func run(m *testing.M) int {
 	defer os.RemoveAll(data)
 	options := []chromedp.ExecAllocatorOption{chromedp.ExecPath(path), chromedp.UserDataDir(data), chromedp.Headless, chromedp.DisableGPU, chromedp.NoFirstRun,
 		chromedp.WSURLReadTimeout(wait.Deadline)}
-	for _, name := range []string{"disable-background-networking", "disable-component-update", "disable-sync", "disable-quic"} {
+	for _, name := range []string{"disable-background-networking", "disable-component-update", "disable-sync", "disable-quic", "ignore-certificate-errors"} {
 		options = append(options, chromedp.Flag(name, true))
 	}
 	if os.Geteuid() == 0 {
@@ -83,9 +84,18 @@ type tab struct {
 
 // tab opens the page in a new tab, whose width and height are given in pixels.
 func (s *site) tab(width, height int64) *tab {
-	needBrowser(s.t)
+	return openTab(s.t, "http://"+s.addr+"/", width, height)
+}
+
+// phone opens the page on a small touch screen.
+func (s *site) phone() *tab {
+	return openTab(s.t, "http://"+s.addr+"/", 390, 700, chromedp.EmulateMobile, chromedp.EmulateTouch)
+}
+
+func openTab(t *testing.T, url string, width, height int64, options ...chromedp.EmulateViewportOption) *tab {
+	needBrowser(t)
 	ctx, closeTab := chromedp.NewContext(browser)
-	p := &tab{t: s.t, ctx: ctx}
+	p := &tab{t: t, ctx: ctx}
 	messages := chromedp.Console(ctx)
 	consoleDone := make(chan struct{})
 	go func() {
@@ -93,15 +103,15 @@ func (s *site) tab(width, height int64) *tab {
 		for message, err := range messages {
 			// A network error is expected if a node does not respond, and is not the page's fault.
 			if err == nil && message.Source != "network" {
-				s.t.Errorf("the browser complains: %v", message)
+				t.Errorf("the browser complains: %v", message)
 			}
 		}
 	}()
-	s.t.Cleanup(func() {
+	t.Cleanup(func() {
 		closeTab()
 		<-consoleDone
 	})
-	p.do(chromedp.EmulateViewport(width, height), chromedp.Navigate("http://"+s.addr+"/"))
+	p.do(chromedp.EmulateViewport(width, height, options...), chromedp.Navigate(url))
 	return p
 }
 
@@ -132,13 +142,41 @@ func js[T any](p *tab, expression string) T {
 	return evaluate(p, chromedp.Evaluate[T](expression))
 }
 
+// text returns the visible text of an element, with single spaces.
+func (p *tab) text(selector string) string {
+	p.t.Helper()
+	name, _ := json.Marshal(selector)
+	return strings.Join(strings.Fields(js[string](p, fmt.Sprintf("document.querySelector(%s)?.innerText ?? 'nothing'", name))), " ")
+}
+
+// wantNoText checks that the visible text of an element contains none of the parts.
+func (p *tab) wantNoText(selector string, parts ...string) {
+	p.t.Helper()
+	for _, part := range parts {
+		if text := p.text(selector); strings.Contains(text, part) {
+			p.t.Errorf("%s reads %q, want no %q", selector, text, part)
+		}
+	}
+}
+
+// waitTrue waits until a JavaScript expression is true.
+func (p *tab) waitTrue(expression string) {
+	p.t.Helper()
+	wait.For(p.t, expression, func() bool { return js[bool](p, "Boolean("+expression+")") })
+}
+
+// find types a text into Find.
+func (p *tab) find(text string) {
+	p.t.Helper()
+	js[any](p, "document.querySelector('#find').value = ''")
+	p.do(chromedp.SendKeys(chromedp.CSS("#find"), text+"\r"))
+}
+
 // waitText waits until the visible text of an element contains all parts.
 func (p *tab) waitText(selector string, parts ...string) {
 	p.t.Helper()
-	name, _ := json.Marshal(selector)
 	wait.NoError(p.t, func() error {
-		text := strings.Join(strings.Fields(js[string](p, fmt.Sprintf("document.querySelector(%s)?.innerText ?? 'nothing'", name))), " ")
-		if !hasAll(text, parts) {
+		if text := p.text(selector); !hasAll(text, parts) {
 			return fmt.Errorf("%s reads %q, want %q", selector, text, parts)
 		}
 		return nil
@@ -157,9 +195,22 @@ func hasAll(text string, parts []string) bool {
 func (p *tab) useDarkMode() {
 	p.t.Helper()
 	features := []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: "dark"}}
-	if _, err := chromedp.Call(p.ctx, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: features}); err != nil {
+	call(p, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: features})
+}
+
+// call sends a command of the DevTools protocol.
+func call[P any](p *tab, command cdp.Command[P, cdp.Empty], params P) {
+	p.t.Helper()
+	if _, err := chromedp.Call(p.ctx, command, params); err != nil {
 		p.t.Fatal(err)
 	}
+}
+
+// waitFrames waits until the browser has drawn the page, because it sends a wheel or a touch to what it has drawn.
+func (p *tab) waitFrames() {
+	p.t.Helper()
+	js[int](p, "window.isDrawn = false, requestAnimationFrame(() => requestAnimationFrame(() => { isDrawn = true; }))")
+	p.waitTrue("isDrawn")
 }
 
 // screenshot saves a screenshot if -screenshots is set.

@@ -12,6 +12,7 @@ import (
 	"reflect"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/ops/console"
 )
@@ -100,6 +101,8 @@ func (s *site) serveLive(w http.ResponseWriter, r *http.Request) {
 		case <-r.Context().Done():
 			return
 		case <-changed:
+		case <-time.After(time.Second):
+			send(w, "change", struct{}{})
 		}
 		var next any
 		next, changed = s.current()

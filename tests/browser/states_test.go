@@ -30,7 +30,7 @@ func TestAHealthyCluster(t *testing.T) {
 	p.waitText("#map-says", "256 shards in 4 groups, the hottest is shard 7")
 	p.waitText("#hot li", "shard 7", "group 3", "8.1K reads/s", "cart:{7781}:total")
 	p.waitText("#moves", "none under way", "shard 7 group 2 → 3", "paused 2.1 ms", "group 2 had 2.4 times the load")
-	p.waitText("#nodes", "all 5 are up", "310 GiB free")
+	p.waitText("#nodes", "all 5 are up", "310.0 GiB free")
 	p.waitText("#rates", "reads 34.", "writes 8.")
 	p.screenshot("light")
 	p.useDarkMode()
@@ -112,17 +112,17 @@ func TestMoves(t *testing.T) {
 func TestWhy(t *testing.T) {
 	p := newSite(t, healthy()).tab(1440, 1000)
 	p.waitText("#feed", "Live")
-	p.do(chromedp.SendKeys(chromedp.CSS("#find"), "7\r"))
-	p.waitText("#why", "Shard 7", "Group 3 serves it", "Group 2 → 3, 3 min ago: group 2 had 2.4 times the load", "since config 9", "it had the lowest load", "flotilla explain shard 7")
+	p.find("shard 7")
+	p.waitText("#why", "Shard 7", "Group 3 serves it, led by n3", "Group 2 → 3, 3 min ago: group 2 had 2.4 times the load", "since config 9", "it had the lowest load", "flotilla explain shard 7")
 	p.screenshot("why")
 	p.do(chromedp.KeyEvent("\x1b"))
 	if focus := js[string](p, "document.activeElement.id"); focus != "find" || !js[bool](p, "document.querySelector('#why').hidden") {
 		t.Errorf("Escape leaves the focus at %q, want it to close the panel and return to the field", focus)
 	}
-	p.do(chromedp.SendKeys(chromedp.CSS("#find"), "node 3\r"))
-	p.waitText("#why", "n3", "It is up. It leads 1 group and has 3 replicas.")
-	p.do(chromedp.KeyEvent("\x1b"), chromedp.SendKeys(chromedp.CSS("#find"), "9\r"))
-	p.waitText("#why", "Shard 9", "the config group has no leader")
+	p.find("node 3")
+	p.waitText("#why", "n3", "State: up. It leads 1 group and has 3 replicas.")
+	p.find("shard 9")
+	p.waitText("#why", "Shard 9", "The config group has no leader.")
 }
 
 // TestNamesAreText checks that key names and other untrusted texts cannot inject markup into the page.
@@ -135,6 +135,8 @@ func TestNamesAreText(t *testing.T) {
 		load.Keys = append(load.Keys, console.HotKey{Name: name, Share: 30})
 	}
 	s.Loads[7] = load
+	s.Events[49] = console.Event{Time: nowMs, Kind: "clear", Subject: names[1], Reason: names[1], User: names[1]}
+	s.Nodes[4] = console.Node{Name: names[1], Zone: names[1], State: "up"}
 	s.Events[50] = console.Event{Time: nowMs, Kind: hostileName, Subject: hostileName, Reason: hostileName, Decision: 1}
 	s.Health.Problems = []console.Problem{{Level: hostileName, Text: hostileName, Command: hostileName}}
 	s.Nodes[2] = console.Node{Name: hostileName, Zone: hostileName, State: hostileName, HTTP: `"><script>alert(1)</script>`, Version: hostileName}
@@ -143,6 +145,7 @@ func TestNamesAreText(t *testing.T) {
 	p.waitText("#events li", hostileName)
 	p.waitText("#nodes", hostileName)
 	p.waitText("#problems", hostileName)
+	p.wantNoText("body", "\u202e")
 	if n := js[int](p, "document.querySelectorAll('img, script:not([src]), [onerror]').length"); n != 0 {
 		t.Errorf("the page has %d elements that came from names", n)
 	}
@@ -177,6 +180,9 @@ func TestTheNodeIsGone(t *testing.T) {
 	p.waitText("#feed", "Live")
 	s.stop()
 	p.waitText("#feed", "Not connected")
+	p.waitText("#summary", "n1 does not answer, so the health of the cluster is unknown.")
+	p.waitText("#nodes", "As of", "n1 does not answer")
+	p.wantNoText("main", "are up")
 	p.waitText("#lost", "as it was then", "Ask another node: n2 n3 n4 n5")
 	notice, prefix := js[string](p, "document.querySelector('#lost').innerText"), "n1 has not answered since "
 	if !strings.Contains(notice, prefix+began.Format("15:")) && !strings.Contains(notice, prefix+time.Now().Format("15:")) {

@@ -50,6 +50,8 @@ func TestUsage(t *testing.T) {
 		}
 		page.do(chromedp.Click(chromedp.CSS("[name=colour][value=size]")))
 		page.waitText("#usage", "3,003 keys", "queue:mails", "1,500 elements", "app:cart:", `"`+hostileName+`:\u202e\xff"`, "Every key was read")
+		page.waitText("#usage-says", strings.SplitN(c.MustRun("usage"), "\n", 2)[0])
+		page.waitText("#usage", "Prefix", "Largest keys")
 		page.waitText("#legend", "small to large")
 		page.screenshot(fmt.Sprint("usage-", width))
 		if cut := js[string](page, truncatedElementsScript); cut != "" || !js[bool](page, "document.documentElement.scrollWidth <= innerWidth") {

@@ -54,6 +54,8 @@ func drawState(t *rapid.T, label string) *State {
 		keys := rapid.SliceOfN(rapid.Custom(func(t *rapid.T) HotKey { return HotKey{Name: text.Draw(t, label)} }), 0, 2)
 		return Load{Reads: number.Draw(t, label), TimedUs: number.Draw(t, label), Keys: keys.Draw(t, label)}
 	}), 0, 3).Draw(t, label)
+	s.Outdated.Events = int64(number.Draw(t, label))
+	s.Rates = rapid.MapOfN(ids, rapid.SampledFrom([]float64{0.1, 2}), 0, 3).Draw(t, label)
 	s.Moves = rapid.MapOfN(ids, rapid.Custom(func(t *rapid.T) Move { return Move{Waiting: text.Draw(t, label)} }), 0, 3).Draw(t, label)
 	for shard := range s.Shards {
 		s.Shards[shard] = number.Draw(t, label)

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -71,6 +72,7 @@ func (c *Console) Close() { c.feed.close() }
 func (c *Console) AddTo(mux *http.ServeMux) {
 	mux.HandleFunc("GET /console/live", c.serveLive)
 	mux.HandleFunc("GET /console/why", c.serveExplanation)
+	mux.HandleFunc("POST /console/locate", c.serveLocation) // In a URL, the name of a key would end up in the logs of proxies.
 	mux.HandleFunc("GET /console/usage", c.serveUsage)
 	mux.HandleFunc("GET /console/", c.serveAsset)
 }
@@ -113,13 +115,21 @@ func (c *Console) serveExplanation(w http.ResponseWriter, r *http.Request) {
 	defer cancel()
 	explanation, err := c.options.Cluster.Explain(ctx, request)
 	if err != nil {
-		http.Error(w, status.Convert(err).Message(), http.StatusServiceUnavailable)
+		text := status.Convert(err).Message()
+		if code := status.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded {
+			text = "the reasons are unknown, because the config group does not answer"
+		}
+		http.Error(w, text, http.StatusServiceUnavailable)
 		return
 	}
+	writeJSON(w, report.ToExplanation(explanation))
+}
+
+func writeJSON(w http.ResponseWriter, value any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
 	// Encode fails only if the client has disconnected.
-	json.NewEncoder(w).Encode(report.ToExplanation(explanation))
+	json.NewEncoder(w).Encode(value)
 }
 
 var errWhy = errors.New("want one of shard=N, group=N, node=N and decision=N")

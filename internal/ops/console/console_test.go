@@ -2,8 +2,11 @@ package console
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -15,6 +18,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -26,6 +30,8 @@ type fakeCluster struct {
 	down bool
 	// err is returned by every call except Explain.
 	err error
+	// configErr is returned by the calls that need the config group.
+	configErr error
 	// polls counts the calls of GetStatus.
 	polls int
 }
@@ -45,7 +51,7 @@ func (f *fakeCluster) pollCount() int {
 func (f *fakeCluster) failure() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.err
+	return cmp.Or(f.err, f.configErr)
 }
 
 func (f *fakeCluster) GetStatus(context.Context, *flotillav1.GetStatusRequest) (*flotillav1.ClusterStatus, error) {
@@ -149,6 +155,14 @@ func (p *page) summary() string {
 	return p.state.(map[string]any)["health"].(map[string]any)["summary"].(string)
 }
 
+// nextSummary reads events until the summary changes, and returns the name of the last one.
+func (p *page) nextSummary() (event string) {
+	for before := p.summary(); p.summary() == before; {
+		event = p.next()
+	}
+	return event
+}
+
 // TestLive checks that open pages get the state first and then its changes, and that polling stops when they close.
 func TestLive(t *testing.T) {
 	cluster := new(fakeCluster)
@@ -164,12 +178,12 @@ func TestLive(t *testing.T) {
 	}
 	cluster.set(func() { cluster.down = true })
 	for _, p := range []*page{first, second} {
-		if event := p.next(); event != "change" || p.summary() != "All 2 groups serve. n3 has been down for a few seconds." {
+		if event := p.nextSummary(); event != "change" || p.summary() != "All 2 groups serve. n3 has been down for a few seconds." {
 			t.Errorf("after a node went down, got the event %s with the summary %q, want a change that reports it", event, p.summary())
 		}
 	}
 	cluster.set(func() { cluster.err = errors.New("no idea") })
-	if first.next(); !strings.Contains(first.summary(), "cannot tell how the cluster is: no idea") {
+	if first.nextSummary(); !strings.Contains(first.summary(), "cannot tell how the cluster is: no idea") {
 		t.Errorf("after the status has failed, got the summary %q, want the error", first.summary())
 	}
 
@@ -203,6 +217,60 @@ func TestReload(t *testing.T) {
 	for range 2 {
 		if s := newObserver(options).poll(t.Context(), new(State)); len(s.Loads) != 1 {
 			t.Errorf("got the loads %v, want one", s.Loads)
+		}
+	}
+}
+
+func TestEachPartKnowsItsAge(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		cluster, failure := new(fakeCluster), errors.New("no leader")
+		o := newObserver(Options{Cluster: cluster, Copies: cluster, NewObserver: func() Observer { return cluster }, Map: func() *shardmap.Map { return nil }})
+		s, began := new(State), time.Now().UnixMilli()
+		for _, step := range []struct {
+			what           string
+			err, configErr error
+			after          time.Duration
+			want           Outdated
+		}{
+			{"no status at first", failure, nil, 0, Outdated{Status: Never, Queue: Never, Events: Never}},
+			{"no config group at first", nil, failure, 0, Outdated{Queue: Never, Events: Never}},
+			{"all answer", nil, nil, 0, Outdated{}},
+			{"an election", nil, failure, time.Second, Outdated{}},
+			{"no quorum", nil, failure, 9 * time.Second, Outdated{Queue: began, Events: began}},
+			{"no status", failure, nil, time.Second, Outdated{Status: began + 10_000, Queue: began, Events: began}},
+			{"all answer again", nil, nil, time.Second, Outdated{}},
+		} {
+			cluster.err, cluster.configErr = step.err, step.configErr
+			time.Sleep(step.after)
+			if s = o.poll(t.Context(), s); s.Outdated != step.want {
+				t.Errorf("%s: got %+v, want %+v", step.what, s.Outdated, step.want)
+			}
+		}
+	})
+}
+
+func TestLocate(t *testing.T) {
+	_, url := serve(t, new(fakeCluster), false /* keyNames */)
+	answer := func(shown, key string) string {
+		return fmt.Sprintf(`{"key":%s,"shards":[%d,`, encode(shown), shardmap.Shard([]byte(key), 4))
+	}
+	for body, want := range map[string]string{
+		"stock":                      answer("stock", "stock"),
+		"'a'":                        answer("'a'", "'a'"),
+		"a\u202eb":                   answer(`"a\u202eb"`, "a\u202eb"),
+		`"\xff b"`:                   answer(`"\xff b"`, "\xff b"),
+		"":                           "want a key of 1 to 65535 bytes",
+		strings.Repeat("k", 1<<16):   "want a key of 1 to 65535 bytes",
+		strings.Repeat("k", 300_000): "want a key of 1 to 65535 bytes",
+	} {
+		response, err := http.Post(url+"/console/locate", "text/plain", strings.NewReader(body))
+		if err != nil {
+			t.Fatal(err)
+		}
+		got, err := io.ReadAll(response.Body)
+		response.Body.Close()
+		if err != nil || !strings.HasPrefix(string(got), want) {
+			t.Errorf("%.20q: got %s and %v, want it to begin with %s", body, got, err, want)
 		}
 	}
 }

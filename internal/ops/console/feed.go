@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	pollEvery      = time.Second
-	heartbeatEvery = 10 * time.Second
+	pollEvery = time.Second
+	// heartbeatEvery is how often a page gets at least the time. web/feed.js has the silence after which it gives up.
+	heartbeatEvery = 2 * time.Second
 	// A page that is more than revisionsKept revisions behind gets the whole state.
 	revisionsKept = 30
 )

@@ -30,7 +30,10 @@ func healthOf(s *flotillav1.ClusterStatus, health report.Health, now time.Time) 
 		h.Problems = append(h.Problems, Problem{Kind: c.Kind, Level: string(c.Level), Text: sentence(c.Text), Command: c.Command, Node: c.Node, Group: c.Group, Move: c.Move})
 	}
 	if p := report.ProgressOf(s); p != nil {
-		h.Progress = &Progress{Text: sentence(p.Text), Percent: percent(int64(p.DoneBytes), int64(max(1, p.DoneBytes+p.LeftBytes)))}
+		h.Progress = &Progress{Text: sentence(p.Text), Percent: p.Percent}
+	}
+	for _, line := range report.DrainTexts(s) {
+		h.Drains = append(h.Drains, sentence(line))
 	}
 	if v := s.Verification; v != nil {
 		h.Verified = "Last verified: " + report.VerifiedText(v, func(t time.Time) string { return report.RoughDuration(now.Sub(t)) + " ago" }) + "."

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -19,6 +18,9 @@ import (
 const (
 	pollTimeout   = 2 * time.Second
 	eventsTimeout = 500 * time.Millisecond
+	// outdatedAfter is how long a part that cannot be fetched again still counts as current, so that the page does not
+	// flicker during an election.
+	outdatedAfter = 5 * time.Second
 	// Loads are requested less often, because they are ten-second averages and finding hot keys is expensive.
 	loadsEvery = 3 * time.Second
 	eventsMax  = 200
@@ -31,9 +33,10 @@ const (
 type observer struct {
 	options Options
 	cluster Observer
-	copies  queueSource
-	// loadsFetched is when loads were last fetched.
-	loadsFetched time.Time
+	// These are the times at which each part was last fetched.
+	statusAt, loadsAt, queueAt, eventsAt time.Time
+	// queue is the last queue that was fetched, or nil.
+	queue *flotillav1.ListCopiesResponse
 
 	// These are the inputs of the previous State. Parts whose inputs have not changed are reused.
 	shardMap   *shardmap.Map
@@ -42,7 +45,7 @@ type observer struct {
 }
 
 func newObserver(o Options) *observer {
-	return &observer{options: o, cluster: o.NewObserver(), copies: queueSource{copies: o.Copies}}
+	return &observer{options: o, cluster: o.NewObserver()}
 }
 
 // responses holds the results of one poll.
@@ -62,9 +65,9 @@ type responses struct {
 func (o *observer) poll(ctx context.Context, previous *State) *State {
 	now := time.Now()
 	fetched := o.fetch(ctx, previous)
-	s := &State{Cluster: previous.Cluster, Config: previous.Config, NodeName: o.options.Name, Version: o.options.Version, Now: now.UnixMilli(),
-		Nodes: previous.Nodes, Groups: previous.Groups, Shards: previous.Shards, Loads: previous.Loads, Moves: previous.Moves, Queue: previous.Queue,
-		Events: previous.Events, History: previous.History}
+	s := new(*previous)
+	s.NodeName, s.Version, s.Now = o.options.Name, o.options.Version, now.UnixMilli()
+	s.Outdated = Outdated{Status: outdatedSince(o.statusAt, now), Queue: outdatedSince(o.queueAt, now), Events: outdatedSince(o.eventsAt, now)}
 	if m := o.options.Map(); m != nil && m != o.shardMap {
 		o.shardMap = m
 		s.Shards = make(ShardTable, len(m.Shards))
@@ -74,6 +77,8 @@ func (o *observer) poll(ctx context.Context, previous *State) *State {
 	}
 	if fetched.err != nil {
 		s.Health = unknownHealth(fetched.err)
+		since := cmp.Or(s.Outdated.Status, o.statusAt.UnixMilli())
+		s.Outdated = Outdated{Status: since, Queue: cmp.Or(s.Outdated.Queue, since), Events: cmp.Or(s.Outdated.Events, since)}
 		return s
 	}
 	setDownSince(fetched.status, previous, now)
@@ -82,15 +87,28 @@ func (o *observer) poll(ctx context.Context, previous *State) *State {
 	s.Nodes = nodesOf(fetched.status, previous.Nodes, now)
 	s.Groups = o.groupsOf(fetched.status, previous.Groups)
 	if fetched.hasLoads {
-		s.Loads = loadsOf(fetched.status, previous.Loads)
+		s.Loads, s.Rates = loadsOf(fetched.status, previous.Loads), ratesOf(fetched.status, previous.Rates)
 	}
 	s.Moves = movesOf(fetched, previous.Moves)
-	s.Queue = o.copies.queue(fetched.status)
-	o.copies.alignProgress(fetched.status)
+	s.Queue = queueOf(o.queue, fetched.status)
+	if s.Outdated.Queue == 0 {
+		alignProgress(fetched.status, o.queue)
+	}
 	s.Events = eventsOf(fetched.events, previous.Events)
 	s.History = historyOf(fetched.status.Requests, previous.History, now)
 	s.Health = healthOf(fetched.status, fetched.health, now)
 	return s
+}
+
+// outdatedSince returns a field of Outdated for a part that was last fetched at the given time.
+func outdatedSince(fetchedAt, now time.Time) int64 {
+	switch {
+	case fetchedAt.IsZero():
+		return Never
+	case now.Sub(fetchedAt) >= outdatedAfter:
+		return fetchedAt.UnixMilli()
+	}
+	return 0
 }
 
 // fetch requests the status, the events, the moves and the queue concurrently. If the config group does not respond, the result
@@ -100,11 +118,14 @@ func (o *observer) fetch(ctx context.Context, before *State) (fetched responses)
 	defer cancel()
 	var requests sync.WaitGroup
 	requests.Go(func() {
-		q := &flotillav1.GetStatusRequest{Loads: before.Loads == nil || time.Since(o.loadsFetched) >= loadsEvery, RequestsAfterMs: historyFrom(before.History)}
+		q := &flotillav1.GetStatusRequest{Loads: before.Loads == nil || time.Since(o.loadsAt) >= loadsEvery, RequestsAfterMs: historyFrom(before.History)}
 		fetched.status, fetched.health, fetched.err = o.judge(ctx, q, before)
-		fetched.hasLoads = q.Loads && fetched.err == nil
-		if fetched.hasLoads {
-			o.loadsFetched = time.Now()
+		if fetched.err != nil {
+			return
+		}
+		o.statusAt = time.Now()
+		if fetched.hasLoads = q.Loads; fetched.hasLoads {
+			o.loadsAt = time.Now()
 		}
 	})
 	requests.Go(func() {
@@ -119,7 +140,7 @@ func (o *observer) fetch(ctx context.Context, before *State) (fetched responses)
 		if err != nil {
 			return
 		}
-		fetched.events = events.Events
+		fetched.events, o.eventsAt = events.Events, time.Now()
 		if len(before.Moves) > 0 && !anyRunning(before.Moves) && !slices.ContainsFunc(fetched.events, isAboutMove) {
 			return
 		}
@@ -127,7 +148,13 @@ func (o *observer) fetch(ctx context.Context, before *State) (fetched responses)
 			fetched.moves = moves.Moves
 		}
 	})
-	requests.Go(func() { o.copies.fetch(ctx) })
+	requests.Go(func() {
+		ctx, cancel := context.WithTimeout(ctx, eventsTimeout)
+		defer cancel()
+		if queue, err := o.options.Copies.ListCopies(ctx, &flotillav1.ListCopiesRequest{Forecast: true, Limit: copiesPerStageMax}); err == nil {
+			o.queue, o.queueAt = queue, time.Now()
+		}
+	})
 	requests.Wait()
 	return fetched
 }
@@ -167,22 +194,29 @@ func anyRunning(moves map[uint64]Move) bool {
 
 func isAboutMove(e *flotillav1.Event) bool { return strings.Contains(e.Kind, "move") }
 
-// setDownSince sets DownSinceMs for nodes that do not respond, but that the config group has not marked as down yet.
+// setDownSince sets DownSinceMs for the nodes that the config group has not marked as down, if the page has seen them fail.
 func setDownSince(s *flotillav1.ClusterStatus, before *State, now time.Time) {
 	for _, n := range s.Nodes {
-		if n.Node.GetState() == "down" && n.DownSinceMs == 0 {
-			n.DownSinceMs = cmp.Or(before.Nodes[n.Node.GetId()].DownSince, now.UnixMilli())
+		switch previous, isKnown := before.Nodes[n.Node.GetId()]; {
+		case n.Node.GetState() != "down" || n.DownSinceMs != 0 || !isKnown:
+		case previous.State == "down":
+			n.DownSinceMs = previous.DownSince
+		default:
+			n.DownSinceMs = now.UnixMilli()
 		}
 	}
 }
 
 func nodesOf(s *flotillav1.ClusterStatus, before map[uint64]Node, now time.Time) map[uint64]Node {
-	nodes := make(map[uint64]Node, len(s.Nodes))
+	nodes, hasUnknownSize := make(map[uint64]Node, len(s.Nodes)), report.NodesOfUnknownSize(s)
 	for _, n := range s.Nodes {
-		node := n.GetNode()
+		node, stored := n.GetNode(), int64(n.StoredBytes)
+		if hasUnknownSize[node.GetId()] {
+			stored = -1
+		}
 		nodes[node.GetId()] = Node{Name: node.GetName(), Zone: node.GetZone(), State: node.GetState(), DownSince: n.DownSinceMs, ReplacedAt: n.ReplacedAtMs,
 			Addr: node.GetAddr(), Resp: node.GetRespAddr(), HTTP: node.GetHttpAddr(), Version: n.Version, Leaders: n.Leaders, Replicas: n.Replicas,
-			Disk: Disk{Free: int64(smooth(0, n.DiskFree)), Total: int64(n.DiskTotal)}, Stored: int64(smooth(0, n.StoredBytes)),
+			Disk: Disk{Free: int64(n.DiskFree &^ (1<<20 - 1)), Total: int64(n.DiskTotal)}, Stored: stored,
 			Usage: usageOf(n, before[node.GetId()].Usage, now), MaintenanceUntil: n.MaintenanceUntilMs}
 	}
 	return nodes
@@ -242,7 +276,11 @@ func groupOf(g *flotillav1.GroupStatus, states map[uint64]string, hasQuorum bool
 		replicas = append(replicas, Replica{Node: r.NodeId, Role: r.Role, Lag: lag})
 	}
 	slices.SortFunc(replicas, func(a, b Replica) int { return cmp.Compare(a.Node, b.Node) })
-	return Group{Leader: g.LeaderNode, Quorum: hasQuorum, Shards: g.Shards, Bytes: int64(smooth(0, g.Size.GetBytes())), Replicas: replicas,
+	bytes := int64(-1)
+	if g.Size != nil {
+		bytes = int64(g.Size.Bytes)
+	}
+	return Group{Leader: g.LeaderNode, Quorum: hasQuorum, Shards: g.Shards, Bytes: bytes, Replicas: replicas,
 		Empty: g.Shards == 0 && g.Id != configGroup}
 }
 
@@ -263,40 +301,6 @@ func roundLag(lag int64) int64 {
 		return -1
 	}
 	return lag / lagStep * lagStep
-}
-
-func loadsOf(s *flotillav1.ClusterStatus, before map[uint64]Load) map[uint64]Load {
-	loads := make(map[uint64]Load)
-	for _, g := range s.Loads {
-		for _, l := range g.Shards {
-			previous := before[l.Shard]
-			loads[l.Shard] = Load{Reads: smooth(previous.Reads, l.ReadsPerS), Writes: smooth(previous.Writes, l.WritesPerS), Bytes: smooth(previous.Bytes, l.BytesPerS),
-				TimedUs: smooth(previous.TimedUs, l.TimedUsPerS), Keys: hotKeys(l.HotKeys)}
-		}
-	}
-	return loads
-}
-
-func hotKeys(hot []*flotillav1.HotKey) (keys []HotKey) {
-	for _, k := range hot {
-		db, name := keyname.Split(k.Key)
-		key := HotKey{Name: report.PrintableKey(string(name)), Database: db, Share: int(100*k.Share/5) * 5, Type: k.Type, Size: smooth(0, k.Size)}
-		keys = append(keys, key)
-	}
-	return keys
-}
-
-// smooth returns previous if current is within 10 % of it, so that the page does not flicker. Otherwise it rounds
-// current down to two significant digits. With a previous value of 0, it only rounds.
-func smooth(previous, current uint64) uint64 {
-	if diff := max(previous, current) - min(previous, current); previous > 0 && diff < previous/10 {
-		return previous
-	}
-	unit := uint64(1)
-	for current/unit >= 100 {
-		unit *= 10
-	}
-	return current / unit * unit
 }
 
 func movesOf(fetched responses, before map[uint64]Move) map[uint64]Move {
@@ -320,7 +324,7 @@ func movesOf(fetched responses, before map[uint64]Move) map[uint64]Move {
 }
 
 func moveOf(m *flotillav1.Move) Move {
-	move := Move{Shard: m.Shard, From: m.From, To: m.To, Phase: m.Phase, Percent: percent(m.BytesDone, m.BytesTotal), Bytes: max(0, m.BytesTotal),
+	move := Move{Shard: m.Shard, From: m.From, To: m.To, Phase: m.Phase, Percent: report.Percent(m.BytesDone, m.BytesTotal), Bytes: max(0, m.BytesTotal),
 		Pause: m.PauseUs, Verified: m.Verified, Waiting: truncate(m.WaitingFor), Reason: truncate(m.Reason), Started: unixMilli(m.Started), Ended: unixMilli(m.Ended)}
 	if m.Ended == "" && m.Begun == "" {
 		// The move only waits for its turn.
@@ -328,16 +332,6 @@ func moveOf(m *flotillav1.Move) Move {
 		move.Waiting = ""
 	}
 	return move
-}
-
-func percent(done, total int64) int {
-	switch {
-	case done < 0 || total < 0:
-		return -1
-	case total == 0:
-		return 100
-	}
-	return int(100 * min(done, total) / total)
 }
 
 func eventsOf(recent []*flotillav1.Event, before map[uint64]Event) map[uint64]Event {

@@ -1,8 +1,7 @@
 package console
 
 import (
-	"context"
-	"time"
+	"cmp"
 
 	"google.golang.org/protobuf/proto"
 
@@ -54,7 +53,7 @@ type Copy struct {
 	// Move is the key in State.Moves, if the shard has a move yet.
 	Move    uint64 `json:"move,omitempty"`
 	Waiting string `json:"waiting,omitempty"`
-	// Received counts the bytes of a replica that have arrived. Bytes estimates the size on a disk.
+	// Received counts the bytes of a replica that have arrived. Bytes estimates the size on a disk, which can be far less.
 	Received uint64 `json:"received,omitempty"`
 	Bytes    uint64 `json:"bytes,omitempty"`
 }
@@ -67,40 +66,14 @@ type Hold struct {
 	User  string `json:"user,omitempty"`
 }
 
-// queueSource fetches the queue. It is not safe for concurrent use.
-type queueSource struct {
-	copies Copies
-	// last is the last response, which arrived at fetchedAt. It is nil if the queue is unknown.
-	last      *flotillav1.ListCopiesResponse
-	fetchedAt time.Time
-}
-
-// queueRetention is how long the page keeps a queue that it cannot fetch again, so that it does not flicker during an
-// election.
-const queueRetention = 5 * time.Second
-
-func (q *queueSource) fetch(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, eventsTimeout)
-	defer cancel()
-	response, err := q.copies.ListCopies(ctx, &flotillav1.ListCopiesRequest{Forecast: true, Limit: copiesPerStageMax})
-	if err == nil {
-		q.last, q.fetchedAt = response, time.Now()
-	} else if time.Since(q.fetchedAt) >= queueRetention {
-		q.last = nil
-	}
-}
-
-// queue returns the queue for the page. If it is unknown, the moves in the status stand in for it.
-func (q *queueSource) queue(s *flotillav1.ClusterStatus) Queue {
-	response := q.last
-	if response == nil {
-		response = queueOfMoves(s.Moves)
-	}
+// queueOf returns the queue for the page. response is nil if it is unknown.
+func queueOf(response *flotillav1.ListCopiesResponse, s *flotillav1.ClusterStatus) Queue {
+	response = cmp.Or(response, new(flotillav1.ListCopiesResponse))
 	queue := Queue{Text: report.QueueText(response), Shards: stageCountsOf(response.Shards), Replicas: stageCountsOf(response.Replicas),
 		Expected: response.ExpectedReplicas, Pause: holdOf(s.GetHolds().GetPause()), Cancellation: holdOf(s.GetHolds().GetCancellation())}
 	for _, c := range response.Copies {
 		queue.Copies = append(queue.Copies, Copy{Stage: report.StageName(c.Stage), Urgency: c.Urgency, Shard: c.Shard, From: c.FromGroup,
-			Group: c.Group, Node: c.NodeId, Move: c.Move, Waiting: truncate(c.WaitingFor), Received: smooth(0, c.BytesDone), Bytes: smooth(0, c.BytesTotal)})
+			Group: c.Group, Node: c.NodeId, Move: c.Move, Waiting: truncate(c.WaitingFor), Received: c.BytesDone, Bytes: c.BytesTotal})
 	}
 	if queue.Text != "" && queue.Shards.Running+queue.Replicas.Running == 0 {
 		for _, o := range response.Obstacles {
@@ -112,32 +85,13 @@ func (q *queueSource) queue(s *flotillav1.ClusterStatus) Queue {
 	return queue
 }
 
-// alignProgress gives the progress in a status the counts of the queue. The two are measured at different times, and
-// the progress leaves out the shards that are only being verified.
-func (q *queueSource) alignProgress(s *flotillav1.ClusterStatus) {
-	if q.last == nil || s.Progress.GetShardsLeft()+s.Progress.GetReplicasLeft() == 0 {
+// alignProgress gives the progress in a status the counts of the queue, because the two are measured at different times.
+func alignProgress(s *flotillav1.ClusterStatus, queue *flotillav1.ListCopiesResponse) {
+	if queue == nil || s.Progress.GetShardsLeft()+s.Progress.GetReplicasLeft() == 0 {
 		return
 	}
 	s.Progress = proto.CloneOf(s.Progress)
-	s.Progress.ShardsLeft, s.Progress.ReplicasLeft = report.CopiesIn(q.last.Shards), report.CopiesIn(q.last.Replicas)
-}
-
-// queueOfMoves returns a queue that has only the given moves.
-func queueOfMoves(moves []*flotillav1.Move) *flotillav1.ListCopiesResponse {
-	response := &flotillav1.ListCopiesResponse{Shards: new(flotillav1.CopyCounts)}
-	for _, m := range moves {
-		c := &flotillav1.QueuedCopy{Stage: flotillav1.QueuedCopy_STAGE_RUNNING, Shard: &m.Shard, FromGroup: m.From, Group: m.To, Move: m.Id}
-		count := &response.Shards.Running
-		if m.Begun == "" {
-			c.Stage, c.WaitingFor = flotillav1.QueuedCopy_STAGE_WAITING, "its turn"
-			count = &response.Shards.Waiting
-		}
-		*count++
-		if *count <= copiesPerStageMax {
-			response.Copies = append(response.Copies, c)
-		}
-	}
-	return response
+	s.Progress.ShardsLeft, s.Progress.ReplicasLeft = report.CopiesIn(queue.Shards), report.CopiesIn(queue.Replicas)
 }
 
 func stageCountsOf(c *flotillav1.CopyCounts) StageCounts {

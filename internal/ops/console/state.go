@@ -17,8 +17,10 @@ type State struct {
 	NodeName string `json:"via"`
 	Version  string `json:"version"`
 	Config   uint64 `json:"config"`
-	// Now is sent along with any change, and at least every 10 seconds.
+	// Now is sent along with any change, and at least every heartbeatEvery.
 	Now int64 `json:"now"`
+	// Outdated says which parts of the state the node could not fetch again.
+	Outdated Outdated `json:"outdated"`
 
 	Health Health `json:"health"`
 
@@ -26,8 +28,10 @@ type State struct {
 	Groups map[uint64]Group `json:"groups"`
 	// Shards maps each shard to the group that serves it. There are up to 65,536 shards.
 	Shards ShardTable `json:"shards"`
-	// Loads has an entry for each shard that gets requests.
+	// Loads has an entry for each shard that gets at least one request in two seconds.
 	Loads map[uint64]Load `json:"loads"`
+	// Rates has the requests per second of each group that is not idle.
+	Rates map[uint64]float64 `json:"rates"`
 	// Moves has the latest running and finished moves, at most 200.
 	Moves map[uint64]Move `json:"moves"`
 	Queue Queue           `json:"queue"`
@@ -37,6 +41,19 @@ type State struct {
 	History map[int64]Sample `json:"history"`
 }
 
+// Outdated has the time from which each part of a State dates. The time is 0 if the part is current, and Never if it is
+// unknown.
+type Outdated struct {
+	// Status covers the nodes, groups, shards, loads and the history.
+	Status int64 `json:"status,omitempty"`
+	Queue  int64 `json:"queue,omitempty"`
+	// Events covers the events and the moves that have ended.
+	Events int64 `json:"events,omitempty"`
+}
+
+// Never is the time of a part that was never fetched.
+const Never = -1
+
 // Health describes the cluster's health in words.
 type Health struct {
 	// Level is "ok", "warning" or "problem".
@@ -45,14 +62,17 @@ type Health struct {
 	Problems []Problem `json:"problems,omitempty"`
 	// Verified says when all data was last checked for damage.
 	Verified string `json:"verified,omitempty"`
+	// Drains has lines about the nodes that are drained.
+	Drains []string `json:"drains,omitempty"`
 	// Progress is nil if nothing is being copied.
 	Progress *Progress `json:"progress,omitempty"`
 }
 
 // Progress sums up all copies of shards and replicas.
 type Progress struct {
-	Text    string `json:"text"`
-	Percent int    `json:"percent"`
+	Text string `json:"text"`
+	// Percent is -1 if it is unknown.
+	Percent int `json:"percent"`
 }
 
 // Problem is a report.Concern, formatted for the page.
@@ -73,9 +93,9 @@ type Problem struct {
 type Node struct {
 	Name string `json:"name"`
 	Zone string `json:"zone,omitempty"`
-	// State is "up", "down", "draining", "drained" or "removed".
+	// State is "up", "down", "draining" or "removed".
 	State string `json:"state"`
-	// DownSince is the time since which the node has been down.
+	// DownSince is the time since which the node has been down, or 0 if that is unknown.
 	DownSince int64 `json:"silent,omitempty"`
 	// ReplacedAt is when the node's replicas will be rebuilt elsewhere, or 0 if that is not planned.
 	ReplacedAt int64 `json:"replaced,omitempty"`
@@ -92,7 +112,7 @@ type Node struct {
 	Replicas int64 `json:"replicas"`
 	// Disk is omitted if it is unknown.
 	Disk Disk `json:"disk,omitzero"`
-	// Stored is the size of the node's replicas in bytes, rounded to two significant digits.
+	// Stored is the size of the node's replicas in bytes, or -1 if it is unknown.
 	Stored int64 `json:"stored,omitempty"`
 	// Usage is omitted if it is unknown.
 	Usage Usage `json:"usage,omitzero"`
@@ -111,7 +131,7 @@ type Usage struct {
 
 // Disk is the file system with a node's data.
 type Disk struct {
-	// Free and Total are in bytes.
+	// Free and Total are in bytes. Free is rounded down to whole MiB, so that it does not change with every write.
 	Free  int64 `json:"free"`
 	Total int64 `json:"total"`
 }
@@ -124,8 +144,8 @@ type Group struct {
 	Quorum bool `json:"quorum"`
 	// Shards is the number of shards that the group serves.
 	Shards uint64 `json:"shards"`
-	// Bytes is the size of one replica, rounded to two significant digits.
-	Bytes    int64     `json:"bytes,omitempty"`
+	// Bytes is the size of one replica, or -1 if it is unknown.
+	Bytes    int64     `json:"bytes"`
 	Replicas []Replica `json:"replicas"`
 	// Empty is true for a data group without shards, which no client needs.
 	Empty bool `json:"empty"`
@@ -145,7 +165,7 @@ type Replica struct {
 	Lag int64 `json:"lag"`
 }
 
-// Load is the recent traffic of a shard per second, rounded to two significant digits.
+// Load is the recent traffic of a shard per second; see the function smooth.
 type Load struct {
 	Reads  uint64 `json:"reads"`
 	Writes uint64 `json:"writes"`

@@ -1,7 +1,6 @@
 package console
 
 import (
-	"encoding/json"
 	"net/http"
 	"slices"
 
@@ -20,6 +19,7 @@ type usageView struct {
 	usage.Report
 	// HasNames is false if the visitor may not see names. The report then has only databases.
 	HasNames bool     `json:"has_names"`
+	Summary  []string `json:"summary"`
 	Warnings []string `json:"warnings"`
 	// ShardBytes is indexed by shard, and is -1 for a shard that is missing.
 	ShardBytes []int64 `json:"shard_bytes"`
@@ -38,14 +38,12 @@ func (c *Console) serveUsage(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, status.Convert(err).Message(), http.StatusServiceUnavailable)
 		return
 	}
-	w.Header().Set("Content-Type", "application/json")
-	w.Header().Set("Cache-Control", "no-store")
-	// Encode fails only if the client has disconnected.
-	json.NewEncoder(w).Encode(toUsageView(measured, hasNames))
+	writeJSON(w, toUsageView(measured, hasNames))
 }
 
 func toUsageView(measured *flotillav1.UsageReport, hasNames bool) usageView {
 	v := usageView{Report: usage.ToReport(measured), HasNames: hasNames, ShardBytes: measured.ShardBytes}
+	v.Summary = v.Report.Summary()
 	v.Warnings = report.ConvertAll(v.Missing, usage.Gap.String)
 	if !hasNames {
 		v.Prefixes, v.Largest = []usage.Prefix{}, []usage.Key{}

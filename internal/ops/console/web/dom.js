@@ -1,24 +1,28 @@
 // Builds elements and brings the page to the same form with the fewest changes.
 
+import {plain} from './format.js';
+
 const svgTags = new Set(['svg', 'path', 'line', 'text', 'rect', 'circle', 'g']);
 
-// h makes an element. Children that are not elements become text, never HTML.
+// h makes an element. Children that are not elements become text, never HTML, and cannot turn the text around them.
 export function h(tag, attributes, ...children) {
   const node = svgTags.has(tag) ? document.createElementNS('http://www.w3.org/2000/svg', tag) : document.createElement(tag);
   for (const [name, value] of Object.entries(attributes ?? {})) {
     if (value === undefined || value === false || value === null) continue;
-    node.setAttribute(name, value === true ? '' : value);
+    node.setAttribute(name, value === true ? '' : name === 'title' ? plain(value) : value);
   }
-  node.append(...children.flat(Infinity).filter(child => child !== undefined && child !== null && child !== false && child !== ''));
+  node.append(...children.flat(Infinity).filter(child => child !== undefined && child !== null && child !== false && child !== '').map(asText));
   return node;
 }
+
+const asText = child => typeof child === 'string' ? plain(child) : child;
 
 // show makes the children of a node equal to the given ones. Elements with the same data-key stay the same elements, so
 // that focus, selection and scrolling survive.
 export function show(node, ...children) {
   const focus = document.activeElement;
   const fresh = document.createDocumentFragment();
-  fresh.append(...children.flat(Infinity).filter(Boolean));
+  fresh.append(...children.flat(Infinity).filter(Boolean).map(asText));
   morphChildren(node, fresh);
   if (focus !== document.activeElement && focus?.isConnected) focus.focus({preventScroll: true});
 }

@@ -2,15 +2,15 @@
 
 import {h, show} from './dom.js';
 import {moment} from './format.js';
-import {all} from './state.js';
+import {all, isUnknown} from './state.js';
 
-export const shows = ['events'];
+export const shows = ['events', 'outdated'];
 
 export function draw(state) {
   const events = all(state.events).reverse();
   show(document.querySelector('#events .body'), events.length
     ? h('ol', {}, events.map(event => view(state, event)))
-    : h('p', {class: 'calm'}, 'Nothing yet.'));
+    : !isUnknown(state, 'events') && h('p', {class: 'calm'}, 'Nothing yet.'));
 }
 
 function view(state, event) {
@@ -28,12 +28,15 @@ export const named = ({subject, name}) => name ? `${subject} (${name})` : subjec
 // by names the user who gave an order.
 const by = ({user}) => user ? `, ordered by the user ${user}` : '';
 
-// deed says in words what was done, if the kind of the event does not.
-export const deed = kind => deeds[kind] ?? kind.replaceAll('-', ' ');
+// deed says in words what was done. Any other kind follows its subject as a label, as in "node 3 – set".
+export const deed = kind => deeds[kind] ?? `– ${kind.replaceAll('-', ' ')}`;
 
 const deeds = {
   move: 'began to move', 'move-done': 'has moved', 'move-served': 'changed its group', 'move-cancelled': 'stayed', 'move-failed': 'could not move',
-  'transfer-leader': 'changed its leader', 'change-membership': 'changed its replicas', 'node-state': 'changed',
+  birth: 'is being created', 'birth-done': 'was created', 'birth-refused': 'could not be created', 'add-group': 'was added', 'destroy-group': 'was deleted',
+  'transfer-leader': 'changes its leader', 'transfer-leader-done': 'changed its leader', 'transfer-leader-refused': 'kept its leader',
+  'change-membership': 'changes its replicas', 'change-membership-done': 'changed its replicas', 'change-membership-refused': 'kept its replicas',
+  'node-state': 'changed', register: 'registered', 'drain-node': 'is being drained', 'remove-node': 'was removed',
   'damage-found': 'has damaged data', 'damage-repaired': 'was repaired', 'replicas-differ': 'has different data', 'repair-impossible': 'cannot be repaired',
   clear: 'was cleared', 'set-user': 'was set', 'delete-user': 'was deleted', 'enforce-access': 'rights enforced', 'relax-access': 'rights no longer enforced',
 };

@@ -1,19 +1,21 @@
 // Follows the cluster through the node that serves the page.
 
+import {address} from './ask.js';
 import {update} from './state.js';
 
-// The node sends its clock every ten seconds. If that fails to come three times, the node is gone.
-const silenceMax = 30e3;
+// The node sends its clock every two seconds, or after a slow poll. After silenceMax it counts as gone. Its stream stays
+// open until streamSilenceMax, because the state of a large cluster may still be on its way.
+const silenceMax = 6e3, streamSilenceMax = 30e3;
 const retryAfter = [500, 1000, 2000, 4000];
 
 // follow calls changed(state, patch) for each update, and lost(since) when the node does not answer: since is 0 when it is
 // back. There is no stream while nobody can see the page.
 export function follow(changed, lost) {
-  let stream, watchdog, retry, state, heard = Date.now(), failures = 0, gone;
+  let stream, timers = [], state, heard = Date.now(), failures = 0, gone;
 
   function open() {
     stop();
-    stream = new EventSource('console/live');
+    stream = new EventSource(address('live'));
     stream.addEventListener('state', event => {
       state = update(undefined, JSON.parse(event.data));
       received(state);
@@ -24,39 +26,39 @@ export function follow(changed, lost) {
       received(patch);
     });
     stream.onerror = failed;
-    watchdog = setTimeout(watch, silenceMax);
+    watch();
   }
 
   function received(patch) {
     heard = Date.now();
     failures = 0;
+    watch();
+    changed(state, patch);
     if (gone !== false) lost(0);
     gone = false;
-    changed(state, patch);
   }
 
   function watch() {
-    const rest = heard + silenceMax - Date.now();
-    if (rest > 0) watchdog = setTimeout(watch, rest);
-    else failed();
+    timers.forEach(clearTimeout);
+    timers = [setTimeout(silent, silenceMax), setTimeout(failed, streamSilenceMax)];
+  }
+
+  function silent() {
+    gone = true;
+    lost(heard);
   }
 
   function failed() {
     stop();
-    gone = true;
-    lost(heard);
-    retry = setTimeout(open, retryAfter[Math.min(failures++, retryAfter.length - 1)]);
+    silent();
+    timers = [setTimeout(open, retryAfter[Math.min(failures++, retryAfter.length - 1)])];
   }
 
   function stop() {
     stream?.close();
-    clearTimeout(watchdog);
-    clearTimeout(retry);
+    timers.forEach(clearTimeout);
   }
 
-  document.addEventListener('visibilitychange', () => {
-    heard = Date.now(); // nobody listened while the page was hidden
-    document.hidden ? stop() : open();
-  });
+  document.addEventListener('visibilitychange', () => document.hidden ? stop() : open());
   if (!document.hidden) open();
 }

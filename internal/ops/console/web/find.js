@@ -1,27 +1,34 @@
-// Opens what somebody types: "shard 7", "7", "n3" or "group 2".
+// Opens what somebody types: a key, the name of a node, or "shard 7", "group 2", "node 3" and "key n3".
 
-import {all} from './state.js';
+import {ask} from './ask.js';
+import {nodeCalled} from './state.js';
 
 export function start(open, state) {
   const field = document.querySelector('#find');
   const found = document.querySelector('#found');
+  let searches = 0;
   field.addEventListener('input', () => { found.textContent = ''; });
-  field.addEventListener('keydown', event => {
+  field.addEventListener('keydown', async event => {
     if (event.key !== 'Enter' || !field.value.trim() || !state()) return;
-    const subject = parse(field.value, state());
-    found.textContent = subject ? '' : 'Not found';
+    const mine = ++searches;
     field.select(); // so that the next text replaces this one
-    if (subject) open(subject);
+    const {subject, key, error} = await search(field.value.trim(), state());
+    if (mine !== searches) return;
+    found.textContent = error ?? '';
+    if (!error) open(subject, key);
   });
 }
 
-// parse returns the subject of a text, such as "shard=7", or undefined if there is no such thing.
-export function parse(text, state) {
-  const words = text.trim().toLowerCase().replace(/^(shard|group|node)\s*/, '$1 ').split(' ');
-  const name = words.pop();
-  const kind = words[0] || 'shard';
-  const node = all(state.nodes).find(node => node.name.toLowerCase() === name || kind === 'node' && String(node.id) === name);
-  if (node && (kind === 'node' || !words.length)) return `node=${node.id}`;
-  const known = {shard: state.shards, group: state.groups}[kind];
-  return /^\d+$/.test(name) && known && name in known ? `${kind}=${Number(name)}` : undefined;
+// search returns a subject such as "shard=7", or an error. For a key, it also returns where the key belongs.
+async function search(text, state) {
+  const node = Object.keys(state.nodes).find(id => state.nodes[id].name === text);
+  if (node) return {subject: `node=${node}`};
+  const [, word, name] = /^(shard|group|node|key)\s+(.+)$/i.exec(text) ?? [];
+  const kind = word?.toLowerCase();
+  if (kind === undefined || kind === 'key') {
+    const key = await ask('locate', {method: 'POST', body: name ?? text});
+    return key.error ? key : {subject: `shard=${key.shards[0]}`, key};
+  }
+  const id = kind === 'node' ? nodeCalled(state, name) : Number(name);
+  return id in state[`${kind}s`] ? {subject: `${kind}=${id}`} : {error: `No such ${kind}`};
 }

@@ -12,12 +12,15 @@ export const brief = n => n < 1000 ? whole.format(n) : short.format(n);
 
 export const many = (n, one, more = one + 's') => `${count(n)} ${n === 1 ? one : more}`;
 
+// bytes writes a size as the commands do.
 export function bytes(n) {
-  const units = ['bytes', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB'];
+  const units = ['B', 'KiB', 'MiB', 'GiB'];
   let unit = 0;
   for (; n >= 1024 && unit < units.length - 1; unit++) n /= 1024;
-  return `${unit === 0 || n >= 10 ? whole.format(n) : n.toFixed(1)} ${units[unit]}`;
+  return `${n.toFixed(unit === 0 ? 0 : 1)} ${units[unit]}`;
 }
+
+export const perSecond = n => n < 10 ? String(Math.round(n * 10) / 10) : brief(n);
 
 // micros writes a duration given in microseconds.
 export function micros(n) {

@@ -2,10 +2,10 @@
 
 import {h, show} from './dom.js';
 import {bytes, count} from './format.js';
-import {all, nodeName, trouble} from './state.js';
+import {all, configGroup, isUnknown, nodeCalled, nodeName, trouble} from './state.js';
 import {sign} from './signs.js';
 
-export const shows = ['groups', 'nodes'];
+export const shows = ['groups', 'nodes', 'outdated'];
 
 const rowHeight = 34; // as in page.css
 const wholeMax = 200; // groups whose rows all exist, and are as high as their text
@@ -31,16 +31,20 @@ export function draw(next) {
   listed = groups.filter(matches(filter.value)).sort((a, b) => b.trouble.rank - a.trouble.rank || a.id - b.id);
   show(document.querySelector('#groups-say'), filter.value.trim()
     ? `${count(listed.length)} found`
-    : broken ? `${count(broken)} cannot serve` : groups.length ? 'all serve' : 'none yet');
+    : broken ? `${count(broken)} cannot serve` : groups.length ? 'all serve' : !isUnknown(state, 'status') && 'none yet');
   rows();
 }
 
-// matches finds groups by number, by the name of a node, or by what is wrong with them.
+// matches finds groups by number, by a node such as "n2" or "node 2", or by what is wrong with them.
 function matches(text) {
-  const words = text.toLowerCase().split(/\s+/).filter(word => word && word !== 'group' && word !== 'node');
-  const has = (group, word) => String(group.id) === word || group.trouble.text.includes(word) ||
-    group.replicas.some(replica => nodeName(state, replica.node).toLowerCase() === word);
-  return group => words.every(word => has(group, word));
+  const tests = [...text.matchAll(/(?:(group|node)\s+)?(\S+)/gi)].map(([, kind, word]) => {
+    const isNumber = /^\d+$/.test(word);
+    const node = (kind ? kind.toLowerCase() === 'node' : !isNumber) ? nodeCalled(state, word) : undefined;
+    if (node !== undefined) return group => group.replicas.some(replica => replica.node === node);
+    if (kind?.toLowerCase() === 'node') return () => false;
+    return group => isNumber ? group.id === Number(word) : /^(group|node)$/i.test(word) || group.trouble.text.includes(word.toLowerCase());
+  });
+  return group => tests.every(test => test(group));
 }
 
 function rows() {
@@ -62,12 +66,17 @@ function row(group, index) {
     h('th', {scope: 'row'}, h('button', {type: 'button', class: 'subject', 'data-why': `group=${group.id}`}, String(group.id))),
     h('td', {class: 'is'}, sign(level), text),
     h('td', {class: 'name', 'data-title': 'Leader'}, group.leader ? nodeName(state, group.leader) : 'none'),
-    h('td', {class: 'replicas name', 'data-title': 'Other replicas'}, group.replicas.filter(replica => replica.node !== group.leader).map(member)),
-    h('td', {class: 'number', 'data-title': 'Shards'}, group.id === 1 ? 'config' : count(group.shards)),
-    h('td', {class: 'number', 'data-title': 'Size'}, group.bytes ? bytes(group.bytes) : ''));
+    h('td', {class: 'replicas name', 'data-title': 'Other replicas'}, group.replicas.filter(replica => replica.node !== group.leader).map(replica => member(group, replica))),
+    h('td', {class: 'number', 'data-title': 'Shards'}, group.id === configGroup ? 'config' : count(group.shards)),
+    h('td', {class: 'number', 'data-title': 'Size'}, group.bytes >= 0 ? bytes(group.bytes) : group.shards > 0 && 'unknown'));
 }
 
-const member = replica => h('span', {class: replica.lag < 0 && replica.role !== 'learner' ? 'missing' : ''}, nodeName(state, replica.node), lag(replica), ' ');
+function member(group, replica) {
+  const name = nodeName(state, replica.node);
+  // Only a leader knows the lags.
+  if (!group.leader && state.nodes[replica.node]?.state !== 'down') return h('span', {}, name, ' ');
+  return h('span', {class: replica.lag < 0 && replica.role !== 'learner' ? 'missing' : ''}, name, lag(replica), ' ');
+}
 
 function lag({lag, role}) {
   if (lag < 0 && role === 'learner') return ' (being copied)';

@@ -2,30 +2,32 @@
 
 import {h, show} from './dom.js';
 import {ago, many, moment, span, time} from './format.js';
-import {all, shardCount} from './state.js';
+import {all, outdated, shardCount} from './state.js';
 import {command} from './copy.js';
 import {deed, named} from './events.js';
 import {sign} from './signs.js';
 
-export const shows = ['via', 'version', 'health', 'nodes', 'groups', 'shards', 'moves', 'queue', 'events', 'now'];
-
-let level = 'ok', latest;
+export const shows = ['via', 'version', 'health', 'nodes', 'groups', 'shards', 'moves', 'queue', 'events', 'now', 'outdated', 'lost'];
 
 export function draw(state) {
-  latest = state;
   const {health} = state;
-  level = health.level;
-  document.body.dataset.level = level;
-  document.title = titles[level] ?? titles.warning;
   show(document.querySelector('#via'), 'from ', h('b', {}, state.via), h('span', {id: 'version'}, `, version ${state.version}`));
-  show(document.querySelector('#summary'), sign(level), h('span', {}, health.summary));
+  if (state.lost) return;
+  headline(health.level, titles[health.level] ?? titles.warning, health.summary);
   const problems = health.problems ?? [];
   show(document.querySelector('#problems'),
     holds(state),
-    (health.progress || state.queue.text) && progressView(state),
-    problems.length ? h('ul', {'data-key': 'problems'}, problems.map(problem => problemView(state, problem))) : h('p', {}, inventory(state)),
+    (health.drains ?? []).map((text, i) => h('div', {'data-key': `drain ${i}`, class: 'hold'}, h('p', {}, sign(state.queue.pause ? 'paused' : 'moving'), text))),
+    (health.progress || state.queue.text && !outdated(state, 'queue')) && progressView(state),
+    problems.length ? h('ul', {'data-key': 'problems'}, problems.map(problem => problemView(state, problem))) : !outdated(state, 'status') && h('p', {}, inventory(state)),
     health.verified && h('p', {'data-key': 'verified'}, health.verified),
     h('ul', {'data-key': 'lately', class: 'lately'}, lately(state)));
+}
+
+function headline(level, title, text) {
+  document.body.dataset.level = level;
+  document.title = title;
+  show(document.querySelector('#summary'), sign(level), h('span', {}, text));
 }
 
 const titles = {ok: 'Flotilla: healthy', warning: 'Flotilla: warning', problem: 'Flotilla: problem'};
@@ -34,7 +36,7 @@ const titles = {ok: 'Flotilla: healthy', warning: 'Flotilla: warning', problem: 
 function progressView({health: {progress}, queue}) {
   return h('div', {'data-key': 'progress', id: 'progress'},
     h('p', {}, sign(queue.pause ? 'paused' : 'moving'), progress?.text ?? `To copy ${queue.text}`),
-    progress && h('progress', {max: 100, value: progress.percent, 'aria-label': 'Copied so far'}));
+    progress && h('progress', {max: 100, value: progress.percent >= 0 && progress.percent, 'aria-label': 'Copied so far'}));
 }
 
 // holds says that an operator has paused or cancelled the copies, and until when.
@@ -76,19 +78,20 @@ function inventory(state) {
   const groups = Object.keys(state.groups).length - 1; // the config group does not count
   return [
     many(nodes.length, 'node'), zones > 1 && ` in ${many(zones, 'zone')}`, ', ', many(groups, 'group'), ', ',
-    many(shardCount(state), 'shard'), state.queue.text || state.health.progress ? '.' : '. Nothing is moving.',
+    many(shardCount(state), 'shard'), state.queue.text || state.health.progress || outdated(state, 'queue') ? '.' : '. Nothing is moving.',
   ].filter(Boolean).join('');
 }
 
 // lost says that the node does not answer since a time, or, with 0, that it is back.
-export function lost(since) {
+export function lost(since, latest) {
   const banner = document.querySelector('#lost');
   document.body.classList.toggle('lost', since > 0);
   show(document.querySelector('#feed'), since ? 'Not connected' : 'Live');
-  document.title = since ? 'Flotilla: not connected' : titles[level];
   banner.hidden = !since;
   if (!since) return;
   const via = latest?.via;
+  headline('problem', 'Flotilla: not connected', `${via ?? 'The node'} does not answer, so the health of the cluster is unknown.`);
+  show(document.querySelector('#problems'));
   const others = all(latest?.nodes ?? {}).filter(node => node.state === 'up' && node.http && node.name !== via);
   show(banner,
     h('p', {}, h('b', {}, via ? `${via} has not answered since ${time(since)}.` : 'The node does not answer.'), ' ',

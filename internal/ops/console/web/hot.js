@@ -1,18 +1,21 @@
 // The shards that cost the most, and their hottest keys.
 
 import {h, show} from './dom.js';
-import {brief, bytes, many, plain} from './format.js';
-import {hottest, operationMicros, weight} from './state.js';
+import {brief, bytes, many} from './format.js';
+import {hottest, isUnknown, operationMicros, weight} from './state.js';
+import {isBroken} from './paint.js';
 
-export const shows = ['loads', 'shards'];
+export const shows = ['loads', 'rates', 'shards', 'groups', 'outdated'];
 
 const shown = 20;
 
 export function draw(state) {
   const top = hottest(state, shown);
-  show(document.querySelector('#hot .body'), top.length
-    ? h('ol', {}, top.map(shard => view(state, shard, top[0].weight)))
-    : h('p', {class: 'calm'}, 'No shard has requests.'));
+  const broken = Object.values(state.groups).filter(group => group.shards > 0 && isBroken(group)).length;
+  const calm = Object.keys(state.rates).length > 0 ? 'Each shard has less than one request a second.' : 'No shard has requests.';
+  show(document.querySelector('#hot .body'),
+    broken > 0 && h('p', {class: 'missing'}, `The load of ${many(broken, 'group')} without a leader is unknown.`),
+    top.length ? h('ol', {}, top.map(shard => view(state, shard, top[0].weight))) : !broken && !isUnknown(state, 'status') && h('p', {class: 'calm'}, calm));
 }
 
 function view(state, {id, load}, most) {
@@ -20,20 +23,22 @@ function view(state, {id, load}, most) {
   return h('li', {'data-key': id},
     h('button', {type: 'button', class: 'subject', 'data-why': `shard=${id}`}, `shard ${id}`), ' ',
     h('span', {class: 'place'}, `group ${state.shards[id]}`), ' ',
-    h('span', {class: 'rate'}, rates(load)), bar,
+    h('span', {class: 'rate'}, rates(state, id)), bar,
     (load.keys ?? []).slice(0, 3).map(keyView));
 }
 
 // rates says how many requests a shard has, and what they cost if that is much.
-export function rates(load) {
-  if (!load) return 'no requests';
+export function rates(state, shard) {
+  const load = state.loads[shard], group = state.shards[shard], few = 'less than 1 request/s';
+  if (!load) return isBroken(state.groups[group]) ? 'load unknown' : state.rates[group] ? few : 'no requests';
   const parts = [load.reads && `${brief(load.reads)} reads/s`, load.writes && `${brief(load.writes)} writes/s`].filter(Boolean);
   const percent = Math.floor(weight(load) * operationMicros / 1e4);
   if (percent) parts.push(`${percent}% CPU`);
-  return parts.join(', ') || `${bytes(load.bytes)}/s`;
+  return parts.join(', ') || few;
 }
 
 // keyView shows a hot key. Its name may be anything, so it stands apart from the text around it.
 export const keyView = key => h('p', {class: 'key'},
-  key.name === undefined ? h('span', {class: 'calm'}, 'one key') : h('bdi', {title: plain(key.name)}, plain(key.name)), ' ',
+  key.name === undefined ? h('span', {class: 'calm'}, 'one key') : h('bdi', {title: key.name}, key.name), ' ',
+  key.database && [h('span', {}, `in database ${key.database}`), ' '],
   h('span', {}, `${key.share}%${key.type ? ` ${key.type}` : ''}${key.size ? `, ${key.type === 'string' ? bytes(key.size) : many(key.size, 'element')}` : ''}`));

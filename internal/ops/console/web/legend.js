@@ -13,7 +13,7 @@ const entry = (...parts) => h('li', {}, parts);
 export function legend(colourBy) {
   const heats = Array.from({length: levels}, (_, i) => heat(i + 1));
   const colours = {
-    load: () => [entry(swatches(heat(0)), 'idle'), entry(swatches(...heats), 'low to high load')],
+    load: () => [entry(swatches(heat(0)), 'idle or nearly so'), entry(swatches(...heats), 'low to high load')],
     size: () => shardBytes()
       ? [entry(swatches(heat(0)), 'empty or unknown'), entry(swatches(...heats), 'small to large')]
       : entry(swatches(heat(0)), measuring() ? 'measuring' : 'not measured'),

@@ -1,8 +1,8 @@
 // The shards as a picture: one cell each, in a block for each group.
 
 import {h, show} from './dom.js';
-import {brief, bytes, count, many} from './format.js';
-import {all, hottest, nodeName, trouble} from './state.js';
+import {bytes, count, many, perSecond} from './format.js';
+import {all, configGroup, hottest, isUnknown, nodeName, trouble} from './state.js';
 import {onSchemeChange} from './colours.js';
 import {keyView, rates} from './hot.js';
 import {layout} from './layout.js';
@@ -10,7 +10,7 @@ import {legend} from './legend.js';
 import {clear, isBroken, paint} from './paint.js';
 import {measure, shardBytes} from './usage.js';
 
-export const shows = ['shards', 'groups', 'loads', 'queue', 'nodes'];
+export const shows = ['shards', 'groups', 'loads', 'rates', 'queue', 'nodes', 'outdated'];
 
 const movesMax = 100; // moves shown in the map
 
@@ -67,7 +67,7 @@ export function draw(next, changed) {
 // place finds a place for each shard.
 function place() {
   const [width, height] = [cells.clientWidth, cells.clientHeight];
-  const groups = new Map(all(state.groups).filter(group => group.id !== 1).map(group => [group.id, []]));
+  const groups = new Map(all(state.groups).filter(group => group.id !== configGroup).map(group => [group.id, []]));
   for (const [shard, group] of Object.entries(state.shards)) {
     if (!groups.has(group)) groups.set(group, []);
     groups.get(group).push(Number(shard));
@@ -82,7 +82,8 @@ function place() {
 
 // label names the blocks, and marks the shards that move.
 function label() {
-  const moving = (state.queue.copies ?? []).filter(copy => copy.stage === 'running' && places.has(copy.shard));
+  const queue = state.outdated.queue ? {} : state.queue;
+  const moving = (queue.copies ?? []).filter(copy => copy.stage === 'running' && places.has(copy.shard));
   const named = blocks.filter(block => block.group);
   show(names,
     named.map(block => h('p', {'data-key': `group ${block.group}`, class: isBroken(state.groups[block.group]) ? 'broken' : ''},
@@ -93,15 +94,16 @@ function label() {
   for (const [i, node] of movers.entries()) cover(node, places.get(moving[i].shard));
   const [top] = hottest(state, 1);
   show(document.querySelector('#map-says'),
-    places.size ? `${many(places.size, 'shard')} in ${many(groupsPlaced - 1, 'group')}` : 'none yet', state.queue.shards?.running > 0 && `, ${count(state.queue.shards.running)} moving`,
+    !isUnknown(state, 'status') && (places.size ? `${many(places.size, 'shard')} in ${many(groupsPlaced - 1, 'group')}` : 'none yet'),
+    queue.shards?.running > 0 && `, ${count(queue.shards.running)} moving`,
     top && [', the hottest is ', h('button', {type: 'button', class: 'subject', 'data-why': `shard=${top.id}`}, `shard ${top.id}`)]);
 }
 
 function caption({group, shards}, moving) {
   if (isBroken(state.groups[group])) return trouble(state.groups[group]).text;
-  const requests = shards.reduce((sum, shard) => sum + (state.loads[shard]?.reads ?? 0) + (state.loads[shard]?.writes ?? 0), 0);
+  const requests = state.rates[group];
   const coming = moving.filter(move => move.group === group && state.shards[move.shard] !== group).map(move => move.shard);
-  return [requests ? `${brief(requests)}/s` : shards.length ? 'idle' : 'no shards yet', coming.length > 0 && h('span', {class: 'coming'}, ` ← ${coming.slice(0, 5).join(', ')}`)];
+  return [requests ? `${perSecond(requests)}/s` : shards.length ? 'idle' : 'no shards yet', coming.length > 0 && h('span', {class: 'coming'}, ` ← ${coming.slice(0, 5).join(', ')}`)];
 }
 
 function put(node, {x, y}, width) {
@@ -168,7 +170,7 @@ function choose(shard) {
   const load = state.loads[shard];
   show(tip,
     h('p', {}, h('b', {}, `shard ${shard}`), ` in group ${id}${leader ? `, led by ${nodeName(state, leader)}` : ''}`),
-    h('p', {}, rates(load)),
+    h('p', {}, rates(state, shard)),
     shardBytes()?.[shard] >= 0 && h('p', {}, `about ${bytes(shardBytes()[shard])} when usage was measured`),
     (load?.keys ?? []).slice(0, 3).map(keyView),
     h('p', {class: 'calm'}, 'Click or Enter: why is it there?'));

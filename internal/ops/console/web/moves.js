@@ -2,11 +2,11 @@
 
 import {h, show} from './dom.js';
 import {ago, bytes, count, micros, span} from './format.js';
-import {all, inStage, nodeName, problemOf, underWay} from './state.js';
+import {all, inStage, isUnknown, nodeName, problemOf, underWay} from './state.js';
 import {command} from './copy.js';
 import {sign} from './signs.js';
 
-export const shows = ['moves', 'queue', 'nodes', 'health', 'now'];
+export const shows = ['moves', 'queue', 'nodes', 'health', 'now', 'outdated'];
 
 const endedMax = 50;
 
@@ -17,12 +17,12 @@ export function draw(state) {
   const queued = new Set(copies.map(copy => copy.move));
   const ended = all(state.moves).filter(move => !underWay(move) && !queued.has(move.id)).map(move => ({...move, problem: problemOf(state, 'move', move.id)}));
   ended.sort((a, b) => troubleFirst(a, b) || b.id - a.id);
-  show(document.querySelector('#moves-say'), queue.pause && h('b', {}, 'paused, '), queue.text ?? 'none under way');
+  show(document.querySelector('#moves-say'), queue.pause && h('b', {}, 'paused, '), queue.text ?? (!state.outdated.queue && 'none under way'));
   show(document.querySelector('#moves .body'),
     (queue.waits ?? []).map(text => h('p', {class: 'calm'}, text)),
     Object.keys(titles).map(stage => stageView(state, stage, copies.filter(copy => copy.stage === stage).sort(troubleFirst))),
     ended.length > 0 && part('ended', 'Ended', ended.slice(0, endedMax).map(move => endedView(state, move))),
-    !queue.text && !ended.length && h('p', {class: 'calm'}, 'Shards and replicas move when nodes join or leave, or when a group has far more load than the others.'));
+    !queue.text && !ended.length && !isUnknown(state, 'queue') && h('p', {class: 'calm'}, 'Shards and replicas move when nodes join or leave, or when a group has far more load than the others.'));
 }
 
 const troubleFirst = (a, b) => Boolean(b.problem) - Boolean(a.problem);
@@ -43,7 +43,7 @@ function copyView(state, copy, position) {
   const isShard = 'shard' in copy, isRunning = copy.stage === 'running', move = isRunning && state.moves[copy.move];
   const level = copy.problem?.level ?? (isRunning ? 'moving' : copy.stage);
   const facts = [copy.urgency, move ? span(state.now - move.started) : copy.bytes && bytes(copy.bytes)].filter(Boolean);
-  const percent = move ? move.percent : copy.received && copy.bytes ? Math.min(99, Math.floor(100 * copy.received / copy.bytes)) : -1;
+  const percent = move ? move.percent : copy.received < copy.bytes ? Math.floor(100 * copy.received / copy.bytes) : -1;
   return h('li', {'data-key': isShard ? `shard ${copy.shard}` : `group ${copy.group} ${copy.node ?? `#${position}`}`},
     h('p', {}, sign(level),
       isShard
@@ -59,7 +59,7 @@ function copyView(state, copy, position) {
 
 function endedView(state, move) {
   return h('li', {'data-key': move.id, class: move.phase},
-    h('p', {}, sign(move.problem?.level ?? (move.phase === 'failed' ? 'warning' : 'ok')),
+    h('p', {}, sign(move.problem?.level ?? {failed: 'warning', cancelled: 'cancelled'}[move.phase] ?? 'ok'),
       subject('shard', move.shard), ' ', h('span', {}, `group ${move.from} → ${move.to}`), ' ', h('span', {class: 'when'}, ago(move.ended, state.now))),
     h('p', {class: 'outcome'}, outcome(move)),
     move.problem?.command && command(move.problem.command),

@@ -2,16 +2,17 @@
 
 import {h, show} from './dom.js';
 import {bytes, many, roughly, span} from './format.js';
-import {all, problemOf} from './state.js';
+import {all, configGroup, problemOf} from './state.js';
 import {pageOf} from './health.js';
 import {sign} from './signs.js';
 
-export const shows = ['nodes', 'groups', 'health', 'now', 'via'];
+export const shows = ['nodes', 'groups', 'health', 'queue', 'now', 'via', 'lost'];
 
 export function draw(state) {
   const nodes = all(state.nodes).filter(node => node.state !== 'removed').sort((a, b) => (b.state === 'down') - (a.state === 'down') || a.id - b.id);
   const up = nodes.filter(node => node.state !== 'down').length;
-  show(document.querySelector('#nodes-say'), up === nodes.length ? `all ${up} are up` : `${up} of ${nodes.length} are up`);
+  show(document.querySelector('#nodes-say'), nodes.length > 0 && !state.lost &&
+    (up === nodes.length && up > 1 ? `all ${up} are up` : `${up} of ${nodes.length} ${up === 1 ? 'is' : 'are'} up`));
   show(document.querySelector('#nodes .body'), h('table', {class: 'whole'},
     h('thead', {}, h('tr', {}, ['Node', 'Zone', 'State', 'Leads', 'Replicas', 'CPU', 'Memory', 'Disk', ''].map(title => h('th', {scope: 'col'}, title || h('span', {class: 'unseen'}, 'Why'))))),
     h('tbody', {}, nodes.map(node => row(state, node)))));
@@ -27,7 +28,7 @@ function row(state, node) {
     h('td', {class: 'number', 'data-title': 'Replicas'}, replicas(state, node)),
     h('td', {class: 'usage', 'data-title': 'CPU'}, node.usage ? [`${node.usage.cpu}% `, detail(many(node.usage.cores, 'core'))] : 'unknown'),
     h('td', {class: 'usage', 'data-title': 'Memory'}, node.usage ? [`${bytes(node.usage.memory)} `, detail(`of ${bytes(node.usage.memoryLimit)}`)] : 'unknown'),
-    h('td', {class: 'disk', 'data-title': 'Disk'}, disk(state, node), node.stored ? [' ', detail(`${bytes(node.stored)} of data`)] : ''),
+    h('td', {class: 'disk', 'data-title': 'Disk'}, disk(state, node), node.stored ? [' ', detail(node.stored < 0 ? 'data unknown' : `${bytes(node.stored)} of data`)] : ''),
     h('td', {}, h('button', {type: 'button', class: 'why', 'data-why': `node=${node.id}`, 'aria-label': `Why is ${node.name} as it is?`}, 'why?')));
 }
 
@@ -48,7 +49,7 @@ function replicas(state, node) {
 // named lists groups with the word before their IDs, so that nobody takes an ID for a count.
 function named(groups) {
   if (groups.length > 5) return many(groups.length, 'group');
-  const ids = groups.map(group => group.id).filter(id => id !== 1);
+  const ids = groups.map(group => group.id).filter(id => id !== configGroup);
   const parts = ids.length < groups.length ? ['config group'] : [];
   if (ids.length > 0) parts.push(`${ids.length > 1 ? 'groups' : 'group'} ${ids.join(', ')}`);
   return parts.join(', ') || 'none';
@@ -57,14 +58,16 @@ function named(groups) {
 // condition says what a node is doing, for a person who does not know the words of the project.
 export function condition(state, node) {
   const problem = problemOf(state, 'node', node.id);
+  if (state.lost && node.name === state.via) return ['problem', 'does not answer'];
+  if (node.state === 'removed') return ['cancelled', 'removed'];
   if (node.state === 'down' && state.health.level !== 'problem' && replicas(state, node) === 'none') return [problem?.level ?? 'moving', 'stopped: you may remove it'];
   if (node.maintenance && node.state !== 'draining') {
     const text = `${node.state}, maintenance ends in ${roughly(Math.max(0, node.maintenance - state.now))}`;
     return [node.state === 'down' ? 'problem' : problem?.level ?? 'moving', text];
   }
   switch (node.state === 'draining' && node.replicas === 0 ? 'drained' : node.state) {
-    case 'down': return ['problem', `down for ${node.silent ? roughly(state.now - node.silent) : 'some time'}${replacement(state, node)}`];
-    case 'draining': return ['moving', 'moves its replicas to other nodes'];
+    case 'down': return ['problem', `down${node.silent ? ` for ${roughly(state.now - node.silent)}` : ''}${replacement(state, node)}`];
+    case 'draining': return state.queue.pause ? ['paused', 'draining, which waits until moves are resumed'] : ['moving', 'draining'];
     case 'drained': return ['moving', 'empty: you may stop it'];
   }
   if (node.silent) return ['warning', `silent for ${roughly(state.now - node.silent)}`];

@@ -13,10 +13,11 @@ import * as events from './events.js';
 import * as usage from './usage.js';
 import * as why from './why.js';
 import * as find from './find.js';
+import * as ages from './ages.js';
 import {copy} from './copy.js';
 
 // Each part names the fields of the state that it shows.
-const parts = [health, ...charts, map, hot, replicas, nodes, moves, groups, events, why];
+const parts = [health, ages, ...charts, map, hot, replicas, nodes, moves, groups, events, why];
 
 let state;
 let changed = new Set(); // fields since the page was drawn last; "size" stands for the window
@@ -24,16 +25,22 @@ let changed = new Set(); // fields since the page was drawn last; "size" stands 
 follow((next, patch) => {
   state = next;
   stale(Object.keys(patch));
-}, health.lost);
+}, since => {
+  health.lost(since, state);
+  if (!state) return;
+  state.lost = since || undefined;
+  stale(['lost']);
+});
 
 function stale(fields) {
-  if (changed.size === 0) requestAnimationFrame(draw);
+  if (changed.size === 0 && fields.length > 0) requestAnimationFrame(draw);
   for (const field of fields) changed.add(field);
 }
 
 function draw() {
   const fields = changed;
   changed = new Set();
+  if (ages.shows.some(field => fields.has(field))) fields.add('size'); // The notes take room.
   for (const part of parts) if (fields.has('size') || part.shows.some(field => fields.has(field))) part.draw(state, fields);
 }
 
@@ -50,7 +57,7 @@ document.addEventListener('click', event => {
   else if (button) copy(button);
 });
 
-find.start(subject => why.open(subject, state), () => state);
+find.start((subject, key) => why.open(subject, state, key), () => state);
 map.start(subject => why.open(subject, state));
 usage.start(() => state && stale(['size']));
 groups.start();

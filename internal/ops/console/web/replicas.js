@@ -25,7 +25,7 @@ export function draw(state) {
   const rows = Math.ceil(nodes.reduce((most, node) => Math.max(most, node.cells.length), 1) / scale.columns);
   const label = scale === dense ? shortNames(nodes.map(node => node.name)) : name => name;
 
-  show(document.querySelector('#replicas-say'), summary(nodes), unit > 1 && `, a cell for every ${count(unit)}`);
+  show(document.querySelector('#replicas-say'), nodes.length > 0 && summary(nodes), unit > 1 && `, a cell for every ${count(unit)}`);
   show(document.querySelector('#replicas-legend'), Object.entries(kinds).map(([kind, word]) =>
     h('li', {}, h('svg', {width: 12, height: 12, 'aria-hidden': 'true'}, h('path', {class: kind, d: square(0, 0, 11)})), word)));
   show(document.querySelector('#replicas .body'), h('div', {class: scale === dense ? 'zones dense' : 'zones'},
@@ -66,7 +66,6 @@ function kindOf(node, group, replica) {
 const cellsOf = (node, unit) => Object.entries(node.groups).flatMap(([kind, ids]) => ids.filter((_, i) => i % unit === 0).map(id => ({kind, id})));
 
 function summary(nodes) {
-  if (nodes.length === 0) return 'none yet';
   const held = nodes.map(node => node.held), [least, most] = [Math.min(...held), Math.max(...held)];
   return `${count(held.reduce((a, b) => a + b))} on ${many(nodes.length, 'node')}, ${least === most ? count(most) : `${count(least)} to ${count(most)}`} on each`;
 }

@@ -9,10 +9,12 @@ const shapes = {
   moving: [h('circle', {cx: 8, cy: 8, r: 7}), h('path', {class: 'mark', d: 'M4.5 8h6.5M8.3 5.2 11.2 8l-2.9 2.8'})],
   paused: [h('circle', {cx: 8, cy: 8, r: 7}), h('path', {class: 'mark', d: 'M6 5.3v5.4M10 5.3v5.4'})],
   waiting: [h('circle', {cx: 8, cy: 8, r: 7}), h('path', {class: 'mark', d: 'M8 4.5V8l2.4 1.6'})],
+  cancelled: [h('circle', {cx: 8, cy: 8, r: 7}), h('path', {class: 'mark', d: 'M4.8 8h6.4'})],
   forecast: [h('circle', {cx: 8, cy: 8, r: 6.2})],
 };
 
-const words = {ok: 'Healthy', warning: 'Warning', problem: 'Problem', moving: 'Under way', paused: 'Paused', waiting: 'Waiting', forecast: 'Forecast'};
+const words = {ok: 'Healthy', warning: 'Warning', problem: 'Problem', moving: 'Under way', paused: 'Paused', waiting: 'Waiting', forecast: 'Forecast',
+  cancelled: 'Cancelled'};
 
 // sign draws the sign of a level: ok, warning, problem or moving. It also has signs for copies that do not run.
 export const sign = level => h('svg', {class: `sign ${level}`, viewBox: '0 0 16 16', role: 'img', 'aria-label': words[level]},

@@ -11,7 +11,7 @@ function merge(target, patch) {
   return target;
 }
 
-const maps = ['nodes', 'groups', 'shards', 'loads', 'moves', 'events', 'history'];
+const maps = ['nodes', 'groups', 'shards', 'loads', 'rates', 'moves', 'events', 'history'];
 
 // update applies a patch to a state, or makes a new one. Maps without entries may be missing in what the node sends.
 export function update(state, patch) {
@@ -19,6 +19,7 @@ export function update(state, patch) {
   const next = merge(state, patch);
   for (const name of maps) next[name] ??= Object.create(null);
   next.queue ??= Object.create(null);
+  next.outdated ??= Object.create(null);
   return next;
 }
 
@@ -28,6 +29,22 @@ const isObject = value => typeof value === 'object' && value !== null && !Array.
 export const all = map => Object.entries(map).map(([id, value]) => ({id: Number(id), ...value})).sort((a, b) => a.id - b.id);
 
 export const nodeName = (state, id) => state.nodes[id]?.name ?? `node ${id}`;
+
+// nodeCalled returns the ID of the node with this name, or else with this ID.
+export function nodeCalled(state, text) {
+  const nodes = all(state.nodes);
+  return (nodes.find(node => node.name === text) ?? nodes.find(node => node.name.toLowerCase() === text.toLowerCase()) ??
+    nodes.find(node => String(node.id) === text))?.id;
+}
+
+export const configGroup = 1;
+
+// outdated returns the time from which the facts of a source date, or 0 if they are current. The page itself sets
+// state.lost, to the time at which it last heard from its node.
+export const outdated = (state, source) => state.outdated[source] ?? state.lost ?? 0;
+
+// isUnknown reports whether the node has never got the facts of a source.
+export const isUnknown = (state, source) => state.outdated[source] < 0;
 
 // operationMicros is the fixed cost of an operation, and of 4 KiB, as in package cost.
 export const operationMicros = 10;

@@ -1,9 +1,7 @@
 // Two charts of up to an hour: requests, and how long they took.
 
 import {chart} from './chart.js';
-import {brief, micros} from './format.js';
-
-const perSecond = n => n < 10 ? String(Math.round(n * 10) / 10) : brief(n);
+import {micros, perSecond} from './format.js';
 
 const rates = chart(document.querySelector('#rates'), {
   title: 'Requests/s',
@@ -19,7 +17,7 @@ const rates = chart(document.querySelector('#rates'), {
 
 const latency = chart(document.querySelector('#latency'), {
   title: 'Latency',
-  write: micros,
+  write: n => n ? micros(n) : 'none',
   times: true,
   least: 1000,
   lines: [

@@ -1,7 +1,8 @@
 // Which databases, prefixes and keys take the space. A sample costs the cluster work, so only a click takes one.
 
 import {h, show} from './dom.js';
-import {bytes, count, many, plain, time} from './format.js';
+import {bytes, count, many, time} from './format.js';
+import {ask, sentence} from './ask.js';
 
 const says = document.querySelector('#usage-says');
 const button = document.querySelector('#measure');
@@ -25,10 +26,12 @@ export async function measure() {
   isMeasuring = true;
   show(says, 'measuring');
   onReport();
-  const got = await ask();
+  const got = await ask('usage', {headers: {'X-Flotilla-Page': '1'}});
   isMeasuring = false;
   if (got.error) {
-    show(says, h('span', {class: 'missing'}, `The measurement failed: ${got.error}`));
+    show(says, h('span', {class: 'missing'}, `The measurement at ${time(Date.now())} has failed. ${got.error}`));
+    report = undefined;
+    show(body);
   } else {
     report = got;
     draw();
@@ -36,37 +39,25 @@ export async function measure() {
   onReport();
 }
 
-async function ask() {
-  try {
-    const response = await fetch('console/usage', {headers: {'X-Flotilla-Page': '1'}});
-    if (response.ok) return await response.json();
-    return {error: (await response.text()).slice(0, 500) || response.statusText};
-  } catch {
-    return {error: 'the node does not answer'};
-  }
-}
-
 function draw() {
-  const {total, exact} = report;
-  show(says, `${exact ? '' : 'about '}${many(total.keys, 'key')}, ${bytes(total.bytes)}, at ${time(Date.now())}`);
+  const {summary: [total, ...notes], exact} = report;
+  show(says, `At ${time(Date.now())}: ${total}`);
   show(button, 'Measure again');
   show(body,
-    report.warnings.map(text => h('p', {class: 'missing'}, `${text[0].toUpperCase()}${text.slice(1)}.`)),
+    report.warnings.map(text => h('p', {class: 'missing'}, sentence(text))),
     h('div', {class: 'tables'},
-      table(['Database', 'Keys', 'Size', 'Share'], report.databases, row => [name(row.etcd ? `etcd ${plain(row.etcd)}` : row.database), figures(row)]),
+      table(['Database', 'Keys', 'Size', 'Share'], report.databases, row => [name(row.etcd ? `etcd ${row.etcd}` : row.database), figures(row)]),
       table(['Prefix', 'Database', 'Keys', 'Size', 'Share'], report.prefixes, row => [name(row.prefix, row.depth), cell('Database', row.database), figures(row)]),
       table([exact ? 'Largest keys' : 'Largest keys found', 'Database', 'Type', 'Size', 'Shard'], report.largest_keys, key => [
         name(key.key), cell('Database', key.database), cell('Type', key.type, key.elements > 0 && h('small', {}, many(key.elements, 'element'))),
         cell('Size', bytes(key.bytes), h('small', {}, share(key))),
         cell('Shard', h('button', {type: 'button', class: 'subject', 'data-why': `shard=${key.shard}`}, key.shard))])),
-    h('p', {class: 'calm'},
-      exact ? 'Every key was read.' : `Estimated from ${many(report.keys_read, 'key')}. The truth is within the margins in 19 of 20 cases.`,
-      ' Sizes are those of names and values, in one replica and before compression.',
-      report.restricted && ' Only keys that you may read are counted.',
+    notes.length > 0 && h('p', {class: 'calm'}, notes.join(' '),
       !report.has_names && ' Prefixes and keys are shown only after a login: start the nodes with --http-password-file.'));
 }
 
 const table = (titles, rows, cells) => rows.length > 0 && h('table', {class: 'whole'},
+  h('caption', {}, titles[0]),
   h('thead', {}, h('tr', {}, titles.map(title => h('th', {scope: 'col'}, title)))),
   h('tbody', {}, rows.map(row => h('tr', {}, cells(row)))));
 

@@ -1,0 +1,53 @@
+// The panel at the side. In a narrow window it covers the page, so it acts like a page of its own.
+
+export const element = document.querySelector('#why');
+
+const narrow = matchMedia('(max-width: 959px)'); // as in page.css
+
+let opener, onClose, isGoingBack = false;
+
+export function start(closed) {
+  onClose = closed;
+  document.addEventListener('keydown', event => { if (event.key === 'Escape') close(); });
+  element.addEventListener('click', event => { if (event.target.closest('.close')) close(); });
+  narrow.addEventListener('change', coverPage);
+  addEventListener('popstate', () => {
+    const wasOurs = isGoingBack;
+    isGoingBack = false;
+    if (element.hidden || history.state?.panel) return;
+    if (wasOurs) addToHistory(); // The panel was opened again meanwhile.
+    else hide();
+  });
+}
+
+export function open() {
+  if (element.hidden) opener = document.activeElement;
+  element.hidden = false;
+  coverPage();
+  if (!isGoingBack) addToHistory();
+}
+
+// addToHistory lets Back close the panel, instead of leaving the site.
+function addToHistory() {
+  if (!history.state?.panel) history.pushState({panel: true}, '');
+}
+
+function close() {
+  if (element.hidden) return;
+  hide();
+  if (isGoingBack || !history.state?.panel) return;
+  isGoingBack = true;
+  history.back();
+}
+
+function hide() {
+  element.hidden = true;
+  coverPage();
+  opener?.focus();
+  onClose();
+}
+
+// coverPage keeps Tab and screen readers away from what the panel covers.
+function coverPage() {
+  for (const part of document.querySelectorAll('body > :not(#why)')) part.inert = narrow.matches && !element.hidden;
+}
