@@ -79,6 +79,7 @@ var otherTextMatches = map[string][]string{
 		"internal/redis/resp/admission.go:admit",
 		"internal/redis/resp/config.go:runConfigSet",
 		"internal/redis/resp/reader.go:run",
+		"internal/redis/resp/skips.go:recordIfFailedWrite",
 		"shardctrler/internal/planner/explain_check.go:checkDecision",
 		"shardkv/internal/machine/exactly_once.go:openSession",
 	},

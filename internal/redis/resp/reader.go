@@ -242,7 +242,7 @@ func (c *conn) run(args [][]byte) bool {
 		s.call.firstArg = args[1]
 	}
 	if j.part.Op == nil && j.pendingExec == nil && !s.pushed {
-		j.recordIfFailedWrite()
+		c.recordIfFailedWrite(args, j.slot.errorText())
 	}
 	j.push()
 	return !c.quits

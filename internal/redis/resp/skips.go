@@ -20,9 +20,9 @@ func (j *job) awaitTurn() bool {
 }
 
 // recordIfFailedWrite follows a command whose reply this node has made.
-func (j *job) recordIfFailedWrite() {
-	p, fault := j.c.pipe, strings.TrimPrefix(j.slot.errorText(), errExecRefused)
-	if mayPass := strings.HasPrefix(fault, notApplied) || leavesOutcomeOpen(fault); !mayPass || !p.keepsOrder || !j.mayWrite() {
+func (c *conn) recordIfFailedWrite(args [][]byte, errorText string) {
+	p, fault := c.pipe, strings.TrimPrefix(errorText, errExecRefused)
+	if mayPass := strings.HasPrefix(fault, notApplied) || leavesOutcomeOpen(fault); !mayPass || !p.keepsOrder || !c.mayWrite(args[0]) {
 		return
 	}
 	p.mu.Lock()
@@ -30,10 +30,10 @@ func (j *job) recordIfFailedWrite() {
 	p.order.RecordFailedWrite(time.Now())
 }
 
-// mayWrite reports whether the failure of the command may have lost a write. Inside MULTI, any failure does.
-func (j *job) mayWrite() bool {
-	cmd := j.c.commands.find(j.args[0])
-	if cmd == nil || j.c.session.tx != nil {
+// mayWrite reports whether the failure of a command may have lost a write. Inside MULTI, any failure does.
+func (c *conn) mayWrite(name []byte) bool {
+	cmd := c.commands.find(name)
+	if cmd == nil || c.session.tx != nil {
 		return true
 	}
 	return cmd.Has("write") || cmd.is(isPrefix) || cmd.Name == "exec" || cmd.Name == "eval" || cmd.Name == "evalsha"
