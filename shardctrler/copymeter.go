@@ -238,8 +238,11 @@ func (m *copyMeter) expansionRatio() float64 {
 	return sum.ratio()
 }
 
-// ratio returns the bytes received for each stored byte. It is at least 1.
-func (c copySize) ratio() float64 { return max(1, float64(c.received)/float64(max(1, c.stored))) }
+// ratio returns the bytes received for each stored byte. It is at least 1. Small copies hardly raise it, because their
+// estimates can be off by any factor.
+func (c copySize) ratio() float64 {
+	return max(1, float64(c.received+sizeErrorBytes)/float64(c.stored+sizeErrorBytes))
+}
 
 // rate takes a sample and returns the rate in bytes per second. It returns 0 during the first second.
 func (m *copyMeter) rate(now time.Time) uint64 {

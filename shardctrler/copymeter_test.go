@@ -13,8 +13,8 @@ func TestTheCopyMeter(t *testing.T) {
 	a, b, c := copyKey{group: 2, shard: 1}, copyKey{group: 2, shard: 2}, copyKey{group: 3, node: 4}
 	type copies = map[copyKey]copySize
 	var m copyMeter
-	// The steps are one second apart. Each open copy has {stored, received} bytes. The last three numbers are the
-	// expected bytes done, bytes left and bytes per second. Copy b is the one that is given up.
+	// The steps are one second apart. Each open copy has {stored, received} GiB. The last three numbers are the
+	// expected GiB done, left and per second. Copy b is the one that is given up.
 	for i, step := range []struct {
 		what             string
 		open             copies
@@ -26,16 +26,17 @@ func TestTheCopyMeter(t *testing.T) {
 		{"the data was compressed", copies{a: {100, 300}, b: {100, 0}, c: {100, 0}}, 300, 600, 100},
 		{"one arrives, and one is given up", copies{c: {100, 100}}, 400, 200, 100},
 		{"a copy begins again", copies{c: {100, 10}}, 400, 290, 80},
-		{"it repeats what it had", copies{c: {100, 90}}, 400, 210, 66},
+		{"it repeats what it had", copies{c: {100, 90}}, 400, 210, 67},
 		{"it gets further", copies{c: {100, 120}}, 420, 180, 60},
 		{"the end", copies{}, 0, 0, 0},
 	} {
 		open := make(map[copyKey]copyState)
 		for key, size := range step.open {
-			open[key] = copyState{copySize: size}
+			open[key] = copyState{copySize: copySize{size.stored << 30, size.received << 30}}
 		}
 		p := m.update(time.Unix(int64(i), 0), open, func(key copyKey) bool { return key != b }, noActivity)
-		if p.DoneBytes != step.done || p.LeftBytes != step.left || p.BytesPerS != step.rate {
+		gib := func(bytes uint64) uint64 { return (bytes + 1<<29) >> 30 }
+		if gib(p.DoneBytes) != step.done || gib(p.LeftBytes) != step.left || gib(p.BytesPerS) != step.rate {
 			t.Errorf("%s: %v, want %d done and %d left at %d", step.what, p, step.done, step.left, step.rate)
 		}
 	}
@@ -52,6 +53,13 @@ func TestACopyThatOutgrowsItsEstimate(t *testing.T) {
 				t.Errorf("a total of %d, after %d s: got %v, want %d bytes left, and a lower bound only without a total", total, second, p, want)
 			}
 		}
+	}
+}
+
+func TestASmallCopySaysLittleAboutALargeOne(t *testing.T) {
+	open := map[copyKey]copyState{{group: 2}: {copySize: copySize{stored: 16 << 10}, total: 1 << 20}, {group: 3, node: 1}: {copySize: copySize{stored: 1 << 30}}}
+	if p := new(copyMeter).update(time.Unix(0, 0), open, nil, noActivity); p.LeftBytes > 3<<29 {
+		t.Errorf("got %v, want about 1 GiB left", p)
 	}
 }
 

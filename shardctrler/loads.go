@@ -70,11 +70,11 @@ func groupLoads(m *shardmap.Map, groups []*flotillav1.GroupStatus, reports []nod
 		for _, l := range r.report.GetLoads() {
 			if isLeaderOf(r.node, groups, l.Group) {
 				led[l.Group] = l
-				requests[l.Group] += l.RequestsPerS
+				requests[l.Group] += requestsOf(l)
 			}
 		}
 		for _, l := range r.report.GetFollowerLoads() {
-			requests[l.Group] += l.RequestsPerS
+			requests[l.Group] += requestsOf(l)
 		}
 	}
 	for _, g := range groups {
@@ -87,6 +87,15 @@ func groupLoads(m *shardmap.Map, groups []*flotillav1.GroupStatus, reports []nod
 		loads = append(loads, &flotillav1.GroupLoad{Group: g.Id, MeasuredMs: led[g.Id].GetMeasuredMs(), Shards: ownShards, RequestsPerS: requests[g.Id]})
 	}
 	return loads
+}
+
+// requestsOf returns the requests per second of a replica. A node of 0.8.0 reports only those of its busy shards.
+func requestsOf(l *flotillav1.GroupLoad) float64 {
+	listed := uint64(0)
+	for _, s := range l.Shards {
+		listed += s.ReadsPerS + s.WritesPerS
+	}
+	return cmp.Or(l.RequestsPerS, float64(listed))
 }
 
 // observedLoad returns the load of a group for the planner. The argument atLeader is what the group's leader reports,

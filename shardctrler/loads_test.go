@@ -16,8 +16,8 @@ func TestReadsAtFollowersCount(t *testing.T) {
 	atLeader := []*flotillav1.ShardLoad{{Shard: 7, ReadsPerS: 100, LocalReadsPerS: 40, HotKeys: []*flotillav1.HotKey{{Key: []byte("a"), Share: 1}}}}
 	atFollowers := []*flotillav1.ShardLoad{{Shard: 7, ReadsPerS: 300, HotKeys: []*flotillav1.HotKey{{Key: []byte("b"), Share: 0.5}, {Key: []byte("a"), Share: 0.5}}}}
 	reports := []*flotillav1.NodeReport{
-		{NodeId: 1, Groups: []*flotillav1.GroupStatus{{Id: 2}}, Loads: []*flotillav1.GroupLoad{{Group: 2, Shards: atLeader, RequestsPerS: 100.5}}},
-		{NodeId: 2, FollowerLoads: []*flotillav1.GroupLoad{{Group: 2, Shards: atFollowers, RequestsPerS: 302}}},
+		{NodeId: 1, Groups: []*flotillav1.GroupStatus{{Id: 2}}, Loads: []*flotillav1.GroupLoad{{Group: 2, Shards: atLeader}}},
+		{NodeId: 2, FollowerLoads: []*flotillav1.GroupLoad{{Group: 2, Shards: atFollowers, RequestsPerS: 302.5}}},
 	}
 	if loads := observedGroups(reports)[0].Loads; len(loads) != 1 || loads[0].Reads != 400 {
 		t.Errorf("the planner sees %+v, want 400 reads", loads)

@@ -2,6 +2,7 @@ package shardctrler
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -187,10 +188,6 @@ func (c *Controller) Explain(ctx context.Context, r *flotillav1.ExplainRequest) 
 		if err != nil {
 			return nil, err
 		}
-		s, err = c.recordSilent(ctx, s)
-		if err != nil {
-			return nil, err
-		}
 		x, err := c.explain(ctx, s, r)
 		if err != nil {
 			return nil, err
@@ -200,17 +197,28 @@ func (c *Controller) Explain(ctx context.Context, r *flotillav1.ExplainRequest) 
 }
 
 func (c *Controller) explain(ctx context.Context, s *topology.State, r *flotillav1.ExplainRequest) (*planner.Explanation, error) {
+	// As in the status, a node without a report does not respond. Unlike an order, a question does not mark it as down.
+	observe := func() topology.Observed {
+		reports := c.collect(ctx, s.Map(), new(flotillav1.GetNodeReportRequest))
+		o := c.observeReports(s, receivedReports(reports))
+		for i := range o.Nodes {
+			n := &o.Nodes[i]
+			n.Alive = n.Alive && slices.ContainsFunc(reports, func(r nodeResponse) bool { return r.node == n.ID && r.report != nil })
+			n.Ready = n.Ready && n.Alive
+		}
+		return o
+	}
 	switch subject := r.What.(type) {
 	case *flotillav1.ExplainRequest_Shard:
-		return planner.ExplainShard(s, c.observeCluster(ctx, s), shardmap.ShardID(subject.Shard))
+		return planner.ExplainShard(s, observe(), shardmap.ShardID(subject.Shard))
 	case *flotillav1.ExplainRequest_Group:
-		observed := c.observeCluster(ctx, s)
+		observed := observe()
 		if turn := c.lastTurn.Load(); turn != nil {
 			planner.CopyLeaderHolds(&observed, turn.observed)
 		}
 		return planner.ExplainGroup(s, observed, raft.GroupID(subject.Group))
 	case *flotillav1.ExplainRequest_Node:
-		return planner.ExplainNode(s, c.observeCluster(ctx, s), raft.NodeID(subject.Node))
+		return planner.ExplainNode(s, observe(), raft.NodeID(subject.Node))
 	case *flotillav1.ExplainRequest_Decision:
 		return planner.ExplainDecision(s, topology.DecisionID(subject.Decision))
 	}

@@ -15,7 +15,7 @@ const silentCheckEvery = 50 * time.Millisecond
 
 // recordSilent waits up to aliveFor for unresponsive nodes, marks those that stay silent as down, and returns
 // the resulting state. The planner does the same, but only after topology.DownAfter. But `flotilla status` shows such
-// nodes as down at once, so orders and explanations must not treat them as running in the meantime.
+// nodes as down at once, so orders must not treat them as running in the meantime.
 func (c *Controller) recordSilent(ctx context.Context, s *topology.State) (*topology.State, error) {
 	isDownOrResponds := func(n topology.Node) bool {
 		return !s.IsUp(n.ID) || n.ID == c.self() || c.options.Alive(n.ID)

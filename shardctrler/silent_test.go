@@ -32,8 +32,8 @@ func TestOrdersSeeCrashedNodes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !strings.Contains(explanation.Facts[0], "has been down since") {
-			t.Errorf("the explanation of the crashed node says %q, want it to say that the node is down", explanation.Facts[0])
+		if !strings.Contains(explanation.Facts[0], "does not respond; it had been up since") {
+			t.Errorf("the explanation of the crashed node says %q, want it to say that the node does not respond", explanation.Facts[0])
 		}
 		if _, err := nodes[0].controller().ChangeCluster(t.Context(), &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_RemoveNode{RemoveNode: id}}); err != nil {
 			t.Errorf("the removal is refused: %v", err)

@@ -832,7 +832,7 @@ type CopyProgress struct {
 	IdleMs int64 `protobuf:"varint,6,opt,name=idle_ms,json=idleMs,proto3" json:"idle_ms,omitempty"`
 	// paused is true if no copy is running, because the planner has not ordered the next one yet.
 	Paused bool `protobuf:"varint,7,opt,name=paused,proto3" json:"paused,omitempty"`
-	// underestimated is true if a copy is far larger than expected, so that left_bytes is only a lower bound.
+	// underestimated is true if copies have outgrown their estimates, so that left_bytes is only a lower bound.
 	Underestimated bool `protobuf:"varint,8,opt,name=underestimated,proto3" json:"underestimated,omitempty"`
 	// activity is only set if done_bytes has not grown for some seconds.
 	Activity CopyProgress_Activity `protobuf:"varint,9,opt,name=activity,proto3,enum=flotilla.v1.CopyProgress_Activity" json:"activity,omitempty"`

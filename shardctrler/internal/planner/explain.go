@@ -339,7 +339,7 @@ func ExplainNode(s *topology.State, o topology.Observed, id raft.NodeID) (*Expla
 	if use := p.nodeUse(id); use.capacity > 0 {
 		cores := phrase.Count(math.Round(10*use.cores)/10, "core")
 		if p.observedNode(id).HostShareMillicores > 0 {
-			cores = "a share of " + cores + ", because other nodes run on its machine"
+			cores += ", its share of a machine with other nodes"
 		}
 		x.addFact("it stores %s, and has room for %s more until its disk is %.0f %% full; it has %s",
 			bytesize.Text(use.storedBytes), bytesize.Text(max(0, use.room())), 100*fillMax, cores)

@@ -49,3 +49,11 @@ func TestExplainTheCPUOfAShard(t *testing.T) {
 	x, err := ExplainShard(f.state, o, shards[0])
 	wantFact(t, x, err, "its requests use 12.3 % of a core")
 }
+
+func TestExplainTheCoresOfANodeThatSharesItsMachine(t *testing.T) {
+	f := maintenanceFleet(t, 3, "a")
+	o := f.observe()
+	o.Nodes[0].Cores, o.Nodes[0].HostShareMillicores, o.Nodes[0].Disk = 1, 666, topology.Disk{Free: 1 << 40, Total: 1 << 40}
+	x, err := ExplainNode(f.state, o, o.Nodes[0].ID)
+	wantFact(t, x, err, "it has 1 core, its share of a machine with other nodes")
+}
