@@ -74,7 +74,7 @@ func (c openCluster) waitAgreement(hasConfigGroup bool) {
 }
 
 // topLine matches what the status says about the failures that the cluster survives, and about drains.
-var topLine = regexp.MustCompile(`^survives [^,:\n]*|.* drained, .*`)
+var topLine = regexp.MustCompile(`(?m)^survives [^,:\n]*|.* drained, .*`)
 
 func (c openCluster) healthFigures() figures {
 	s := runJSON[statusJSON](c, "status")
@@ -82,9 +82,11 @@ func (c openCluster) healthFigures() figures {
 	if s.Progress != nil {
 		lines = append(lines, s.Progress.Text)
 	}
-	for line := range strings.Lines(c.MustRun("status")) {
-		lines = append(lines, topLine.FindString(line))
+	top := topLine.FindAllString(c.MustRun("status"), -1)
+	if len(top) == 0 && s.Health.Level != report.Problem {
+		c.t.Fatal("the status does not say what the cluster survives")
 	}
+	lines = append(lines, top...)
 	return figures{"#health": lines, fmt.Sprintf("[data-level=%s]", s.Health.Level): {"Flotilla"}}
 }
 

@@ -102,6 +102,7 @@ func TestThePanelOnAPhone(t *testing.T) {
 		func() { js[any](p, "history.back() ?? 0") },
 		func() { p.do(chromedp.Click(chromedp.CSS("#why .close"))) },
 		func() { p.do(chromedp.KeyEvent(kb.Escape)) },
+		func() { p.do(chromedp.Reload()); p.waitText("#feed", "Live") },
 	} {
 		p.find("shard 7")
 		p.waitText("#why", "since config 9")
@@ -115,7 +116,7 @@ func TestThePanelOnAPhone(t *testing.T) {
 		p.waitTrue(isClosed)
 	}
 	if got := js[int](p, "history.length"); got != pages+1 {
-		t.Errorf("three panels have added %d entries to the history, want 1", got-pages)
+		t.Errorf("the panels have added %d entries to the history, want 1", got-pages)
 	}
 }
 

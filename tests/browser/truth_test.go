@@ -97,9 +97,9 @@ func TestTheFiguresOfAChangingCluster(t *testing.T) {
 
 	c.MustRun("move", "pause")
 	c.MustRun("node", "drain", "n2")
-	c.waitText("#health", "Moves are paused", "(n2) is being drained", "the drain waits until copies are resumed")
+	c.waitText("#health", "Moves are paused", "(n2) is being drained", "the drain waits until moves are resumed")
 	c.find("n2")
-	c.waitText("#why", "State: draining, which waits until moves are resumed.")
+	c.waitText("#why", "State: draining, paused.")
 	c.waitAgreement(true /* hasConfigGroup */)
 	c.screenshot("paused-drain")
 	c.MustRun("move", "resume")
@@ -135,7 +135,7 @@ func TestAMoveHasOneProgress(t *testing.T) {
 		t.Error("the page has never shown both bars")
 	}
 	for _, pair := range bars {
-		if pair[0] != pair[1] {
+		if max(pair[0]-pair[1], pair[1]-pair[0]) > 10 { // The top can be a second older while the size is new.
 			t.Fatalf("the top and the move have shown these percentages: %v", bars)
 		}
 	}
@@ -149,9 +149,13 @@ func TestABrokenCluster(t *testing.T) {
 	c.find("n3")
 	c.waitText("#why", "State: up", "has been up since")
 	c.Kill(2)
-	c.waitText("#why", "State: down")
-	c.wantNoText("#why", "has been up since")
-	c.waitText("#why", "State: down", "has been down since")
+	wait.For(t, "a new explanation", func() bool {
+		text := c.text("#why")
+		if hasAll(text, []string{"State: down", "has been up since"}) {
+			t.Fatalf("the panel contradicts itself: %s", text)
+		}
+		return hasAll(text, []string{"State: down", "has been down since"})
+	})
 
 	c.Kill(1)
 	c.waitText("#events", "As of", "the config group does not answer")

@@ -1,7 +1,6 @@
 package console
 
 import (
-	"cmp"
 	"math"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -26,12 +25,7 @@ func ratesOf(s *flotillav1.ClusterStatus, before map[uint64]float64) map[uint64]
 	tenths := func(rate float64) uint64 { return uint64(math.Round(10 * rate)) }
 	rates := make(map[uint64]float64)
 	for _, g := range s.Loads {
-		// A node of 0.8.0 reports only its busy shards.
-		listed := uint64(0)
-		for _, l := range g.Shards {
-			listed += l.ReadsPerS + l.WritesPerS
-		}
-		if rate := smooth(tenths(before[g.Group]), cmp.Or(tenths(g.RequestsPerS), 10*listed)); rate > 0 {
+		if rate := smooth(tenths(before[g.Group]), tenths(g.RequestsPerS)); rate > 0 {
 			rates[g.Group] = float64(rate) / 10
 		}
 	}

@@ -87,7 +87,7 @@ func queueOf(response *flotillav1.ListCopiesResponse, s *flotillav1.ClusterStatu
 
 // alignProgress gives the progress in a status the counts of the queue, because the two are measured at different times.
 func alignProgress(s *flotillav1.ClusterStatus, queue *flotillav1.ListCopiesResponse) {
-	if queue == nil || s.Progress.GetShardsLeft()+s.Progress.GetReplicasLeft() == 0 {
+	if queue == nil || queue.ForecastPending || s.Progress.GetShardsLeft()+s.Progress.GetReplicasLeft() == 0 {
 		return
 	}
 	s.Progress = proto.CloneOf(s.Progress)

@@ -62,7 +62,7 @@ type Health struct {
 	Problems []Problem `json:"problems,omitempty"`
 	// Verified says when all data was last checked for damage.
 	Verified string `json:"verified,omitempty"`
-	// Drains has lines about the nodes that are drained.
+	// Drains has lines about the nodes that are being drained, or are empty.
 	Drains []string `json:"drains,omitempty"`
 	// Progress is nil if nothing is being copied.
 	Progress *Progress `json:"progress,omitempty"`

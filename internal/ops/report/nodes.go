@@ -20,8 +20,8 @@ func DrainTexts(s *flotillav1.ClusterStatus) (lines []string) {
 	for _, n := range s.GetNodes() {
 		switch id := n.Node.GetId(); {
 		case n.Node.GetState() != "draining":
-		case replicas[id] > 0:
-			draining, left = append(draining, nameOf(n.Node)), left+replicas[id]
+		case replicas[id] > 0 || n.Replicas > 0: // The node keeps a replica until its group has committed the change.
+			draining, left = append(draining, nameOf(n.Node)), left+max(replicas[id], int(n.Replicas))
 		default:
 			drained = append(drained, nameOf(n.Node))
 		}
@@ -30,9 +30,9 @@ func DrainTexts(s *flotillav1.ClusterStatus) (lines []string) {
 		text := fmt.Sprintf("%s being drained, with %s left", namesAre(draining), phrase.Count(left, "replica"))
 		switch {
 		case s.GetHolds().GetPause() != nil:
-			text += ": the drain waits until copies are resumed"
+			text += ": the drain waits until moves are resumed"
 		case s.GetHolds().GetCancellation() != nil:
-			text += ": a drain from before the cancellation waits until that ends"
+			text += ": drains ordered before the cancellation wait until it ends"
 		}
 		lines = append(lines, text)
 	}
@@ -57,7 +57,9 @@ func NodesOfUnknownSize(s *flotillav1.ClusterStatus) map[uint64]bool {
 			continue
 		}
 		for _, r := range g.Replicas {
-			nodes[r.NodeId] = true
+			if r.Role != "learner" {
+				nodes[r.NodeId] = true
+			}
 		}
 	}
 	return nodes

@@ -15,8 +15,8 @@ func TestDrainTexts(t *testing.T) {
 	}
 	for suffix, holds := range map[string]*flotillav1.CopyHolds{
 		"": nil,
-		": the drain waits until copies are resumed":                   {Pause: new(flotillav1.HoldPeriod)},
-		": a drain from before the cancellation waits until that ends": {Cancellation: new(flotillav1.HoldPeriod)},
+		": the drain waits until moves are resumed":                   {Pause: new(flotillav1.HoldPeriod)},
+		": drains ordered before the cancellation wait until it ends": {Cancellation: new(flotillav1.HoldPeriod)},
 	} {
 		s.Holds = holds
 		want := []string{"node 2 (b) is being drained, with 1 replica left" + suffix, "node 3 (c) is drained, and may be stopped and removed"}

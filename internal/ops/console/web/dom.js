@@ -4,7 +4,7 @@ import {plain} from './format.js';
 
 const svgTags = new Set(['svg', 'path', 'line', 'text', 'rect', 'circle', 'g']);
 
-// h makes an element. Children that are not elements become text, never HTML, and cannot turn the text around them.
+// h makes an element. Children that are not elements become text, never HTML, and cannot reverse the surrounding text.
 export function h(tag, attributes, ...children) {
   const node = svgTags.has(tag) ? document.createElementNS('http://www.w3.org/2000/svg', tag) : document.createElement(tag);
   for (const [name, value] of Object.entries(attributes ?? {})) {

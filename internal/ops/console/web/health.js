@@ -17,7 +17,7 @@ export function draw(state) {
   const problems = health.problems ?? [];
   show(document.querySelector('#problems'),
     holds(state),
-    (health.drains ?? []).map((text, i) => h('div', {'data-key': `drain ${i}`, class: 'hold'}, h('p', {}, sign(state.queue.pause ? 'paused' : 'moving'), text))),
+    (health.drains ?? []).map((text, i) => h('div', {'data-key': `drain ${i}`, class: 'hold'}, h('p', {}, sign(state.queue.pause || state.queue.cancellation ? 'paused' : 'moving'), text))),
     (health.progress || state.queue.text && !outdated(state, 'queue')) && progressView(state),
     problems.length ? h('ul', {'data-key': 'problems'}, problems.map(problem => problemView(state, problem))) : !outdated(state, 'status') && h('p', {}, inventory(state)),
     health.verified && h('p', {'data-key': 'verified'}, health.verified),

@@ -67,7 +67,7 @@ export function condition(state, node) {
   }
   switch (node.state === 'draining' && node.replicas === 0 ? 'drained' : node.state) {
     case 'down': return ['problem', `down${node.silent ? ` for ${roughly(state.now - node.silent)}` : ''}${replacement(state, node)}`];
-    case 'draining': return state.queue.pause ? ['paused', 'draining, which waits until moves are resumed'] : ['moving', 'draining'];
+    case 'draining': return state.queue.pause ? ['paused', 'draining, paused'] : [state.queue.cancellation ? 'paused' : 'moving', 'draining'];
     case 'drained': return ['moving', 'empty: you may stop it'];
   }
   if (node.silent) return ['warning', `silent for ${roughly(state.now - node.silent)}`];

@@ -14,10 +14,11 @@ export function start(closed) {
   addEventListener('popstate', () => {
     const wasOurs = isGoingBack;
     isGoingBack = false;
-    if (element.hidden || history.state?.panel) return;
-    if (wasOurs) addToHistory(); // The panel was opened again meanwhile.
-    else hide();
+    if (element.hidden) leaveHistory(); // Forward leads to no panel.
+    else if (wasOurs) addToHistory(); // The panel was opened again meanwhile.
+    else if (!history.state?.panel) hide();
   });
+  leaveHistory(); // The page may have been reloaded with an open panel.
 }
 
 export function open() {
@@ -35,6 +36,10 @@ function addToHistory() {
 function close() {
   if (element.hidden) return;
   hide();
+  leaveHistory();
+}
+
+function leaveHistory() {
   if (isGoingBack || !history.state?.panel) return;
   isGoingBack = true;
   history.back();

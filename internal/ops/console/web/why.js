@@ -12,9 +12,11 @@ import {keyView, rates} from './hot.js';
 import {isBroken} from './paint.js';
 import * as panel from './panel.js';
 
-export const shows = ['nodes', 'groups', 'shards', 'loads', 'moves', 'queue', 'events', 'outdated', 'lost'];
+export const shows = ['nodes', 'groups', 'shards', 'loads', 'moves', 'queue', 'events', 'outdated', 'lost', 'now'];
 
-// An explanation costs the cluster a round of reports. So it is fetched again only if its subject has changed, one at a time.
+// An explanation costs the cluster a round of reports. So it is fetched again only if its subject has changed, and after a pause.
+const pause = 5e3;
+
 let about, latest;
 
 export function start() {
@@ -40,25 +42,24 @@ async function refresh(subject) {
   draw();
 }
 
-// basisOf sums up what an explanation depends on. If that changes, the explanation is outdated.
+// basisOf sums up what an explanation depends on. After a change of its details, the explanation is old. After a change of its
+// essence, it would contradict the rest of the panel.
 function basisOf(state, {kind, id}) {
   const node = state.nodes[id], group = state.groups[kind === 'shard' ? state.shards[id] : id];
-  const facts = {
-    node: [node?.state, node?.silent, node?.leaders, node?.replicas],
-    group: [group?.leader, group?.replicas?.map(({node, role}) => [node, role, state.nodes[node]?.state])],
-    shard: [state.shards[id], group?.leader],
-  };
+  const essence = {node: node?.state, group: group?.leader, shard: state.shards[id]}[kind];
+  const details = {node: [node?.silent, node?.leaders, node?.replicas], group: group?.replicas?.map(({node, role}) => [node, role, state.nodes[node]?.state])}[kind];
   const lastEvent = all(state.events).findLast(event => event.subject === `${kind} ${id}`);
-  return JSON.stringify([facts[kind], lastEvent?.id, Boolean(state.groups[configGroup]?.leader)]);
+  return {essence, details: JSON.stringify([essence, details, lastEvent?.id, Boolean(state.groups[configGroup]?.leader)])};
 }
 
 export function draw(state = latest) {
   latest = state;
   if (!about) return;
   const {kind, id, key} = about;
+  const basis = basisOf(state, about);
   if (state.lost && about.answer?.error) about.basis = undefined;
-  const isCurrent = about.basis === basisOf(state, about);
-  if (!isCurrent && !state.lost) refresh(about);
+  if (about.basis?.details !== basis.details && !state.lost && Date.now() - (about.answeredAt ?? 0) >= pause) refresh(about);
+  const isCurrent = about.basis && about.basis.essence === basis.essence;
   const title = key ? ['Key ', h('bdi', {}, key.key)] : kind === 'node' ? nodeName(state, id) : `${kind[0].toUpperCase()}${kind.slice(1)} ${id}`;
   show(panel.element,
     h('div', {class: 'head'}, h('h2', {id: 'why-title', tabindex: -1}, title), h('button', {type: 'button', class: 'close'}, 'Close')),
