@@ -24,7 +24,7 @@ func namesInMap(m *shardmap.Map) phrase.Names {
 // showReason returns the reason of an event for people.
 func showReason(e topology.Event, names phrase.Names) string {
 	if storedtext.HasUsersText(e.Kind) {
-		return e.Reason
+		return storedtext.WithoutEmptyZone(e.Kind, e.Reason)
 	}
 	return storedtext.Reason(e.Reason).Show(names)
 }

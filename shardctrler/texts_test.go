@@ -103,6 +103,22 @@ func TestUsersTextStaysAsTyped(t *testing.T) {
 }
 
 // Growth queues hundreds of moves with one reason, and programs list them several times a second.
+func TestEventsShowNoEmptyZone(t *testing.T) {
+	unzoned := topology.Registration{Name: `zone "`, Addr: "a:1"}
+	zoned := unzoned
+	zoned.Zone = "a"
+	for stored, want := range map[string]string{
+		`"n2" at a:1 joined, zone ""`:  `"n2" at a:1 joined`,
+		`"n2" at a:1 joined, zone "a"`: `"n2" at a:1 joined, zone "a"`,
+		unzoned.String():               `name "zone \"" addr a:1 gossip  resp  http  version `,
+		zoned.String():                 zoned.String(),
+	} {
+		if got := eventToWire(topology.Event{Kind: "register", Reason: stored}, namesInMap(oneNodeMap())).Reason; got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
 func TestAListOfMovesConvertsEachReasonOnce(t *testing.T) {
 	const moves = 200
 	s := new(topology.State)

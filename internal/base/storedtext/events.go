@@ -41,6 +41,14 @@ func GivesFirstZone(kind, reason string) bool {
 	return kind == "register" && strings.Contains(before, noZone) && !strings.Contains(after, noZone)
 }
 
+// WithoutEmptyZone removes the zone of a node that has none from the reason of an event.
+func WithoutEmptyZone(kind, reason string) string {
+	if kind != "register" {
+		return reason
+	}
+	return strings.ReplaceAll(strings.TrimSuffix(reason, `, zone ""`), ` zone "" addr `, " addr ")
+}
+
 // HasUsersText reports whether the reasons of a kind of event may have unquoted text from users, such as rules, zones,
 // addresses or paths. Such a reason must be shown as it is.
 func HasUsersText(kind string) bool {
@@ -57,7 +65,13 @@ var shownPart = regexp.MustCompile(`"(?:[^"\\]|\\.)*"?` + // a quoted string, wh
 	`|\b[Nn]ode \d+ \(\S+\)` + // a node with its name
 	`|\b(?:group|shard|replica|move|config|decision|operation|to|\d+ of) 1 ` + // an ID, or a total
 	`|(\b[Nn]ode |(?:^| )\d+@)([1-9]\d{0,17})([),.:;]*(?: |$)|\(learner\)|\(gone\))` + // a node
-	`|((?:^| )\(?)1 ([a-z]+s)\b( (?:are|have|go|stay|keep|need)\b)?`) // a count of 1
+	`|((?:^| )\(?)1 (?:(` + pluralClauses + `)|([a-z]+s)\b( (?:are|have|go|stay|keep|need)\b)?)`) // a count of 1
+
+// pluralClauses matches the clauses in which more than a noun and its verb depend on the count before them.
+const pluralClauses = `shards (?:whose moves have not begun )?stay where they are|shards with \S+ \S+ have moved|are added, and get|are removed`
+
+// singularClause converts a match of pluralClauses.
+var singularClause = strings.NewReplacer("shards", "shard", "moves", "move", "have", "has", "stay", "stays", "they", "it", "are", "is", "get", "gets")
 
 // singulars has the words that follow counts in stored reasons, which always use the plural.
 var singulars = map[string]string{
@@ -77,7 +91,7 @@ func Reason(stored string) phrase.Text {
 			return phrase.New(strings.Repeat("%v", len(parts)+1), append(parts, rest)...)
 		}
 		group := func(i int) string { return rest[max(0, at[2*i]):max(0, at[2*i+1])] }
-		switch link, noun, verb := group(1), group(5), group(6); {
+		switch link, clause, noun, verb := group(1), group(5), group(6), group(7); {
 		case link != "":
 			id, _ := strconv.ParseUint(group(2), 10, 64) // 18 digits always fit.
 			var node any = phrase.Node(id)
@@ -85,6 +99,8 @@ func Reason(stored string) phrase.Text {
 				node = phrase.NodeName(id)
 			}
 			parts, rest = append(parts, rest[:at[4]], node), rest[at[5]:]
+		case clause != "":
+			parts, rest = append(parts, rest[:at[9]], phrase.StoredPlural(1, singularClause.Replace(clause), clause)), rest[at[1]:]
 		case singulars[noun] != "":
 			parts, rest = append(parts, rest[:at[9]], phrase.StoredPlural(1, singulars[noun]+singulars[verb], noun+verb)), rest[at[1]:]
 		default:

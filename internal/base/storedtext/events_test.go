@@ -15,7 +15,15 @@ func TestReason(t *testing.T) {
 		"1 nodes are up (1 cores), and 1 shards stay": "1 node is up (1 core), and 1 shard stays",
 		"4@2 4@1(gone) 5@1: 100 % of node 1":          "4@n3 4@n1(gone) 5@n1: 100 % of node 1 (n1)",
 		`the zone "a \" 1 keys node 2 " has 1 keys`:   `the zone "a \" 1 keys node 2 " has 1 key`,
+		"until noon: 1 shards stay where they are":    "until noon: 1 shard stays where it is",
+		"config 2: 1 are added, and get 1 shards":     "config 2: 1 is added, and gets 1 shard",
+		"1 are removed, and the others get 2 shards":  "1 is removed, and the others get 2 shards",
+		"after 1 shards with 1.5 KiB have moved":      "after 1 shard with 1.5 KiB has moved",
+
+		"1 shards whose moves have not begun stay where they are": "1 shard whose move has not begun stays where it is",
+
 		// These stay as they are.
+		"11 shards stay where they are":               "",
 		"node 2 (n3) is down, and so is node 1 (4@2)": "",
 		"11 replicas, 0.1 cores and 1,001 keys":       "",
 		"0 of 1 replicas, and shard 1 moves":          "",
