@@ -266,8 +266,8 @@ func (view *clusterView) explainNode(g topology.Group, n topology.Node, replicas
 	switch zoneReplicas := replicasByZone[n.Zone]; {
 	case view.zoning.isUnknown(n.Zone):
 		c.con("it has no zone, so it may fail together with any zone: restart it with --zone")
-	case n.Zone == "" && zoneReplicas == len(g.Members):
-		// The cluster has no zones.
+	case n.Zone == "":
+		// The cluster has no zones, or the node is leaving.
 	case c.Chosen && zoneReplicas == 1:
 		c.pro("no other node in zone %q has a replica of the group", n.Zone)
 	case c.Chosen:

@@ -415,7 +415,10 @@ func explainPlacement(state *topology.State, order topology.AddGroups) *Explanat
 	}
 	for _, n := range state.Nodes {
 		c := Candidate{ID: uint64(n.ID), Name: n.Name, Chosen: newReplicas[n.ID] > 0}
-		holdings := fmt.Sprintf("it had %s, in zone %q", phrase.Count(topology.ReplicasAt(state, n.ID), "replica"), n.Zone)
+		holdings := "it had " + phrase.Count(topology.ReplicasAt(state, n.ID), "replica")
+		if n.Zone != "" {
+			holdings += fmt.Sprintf(", in zone %q", n.Zone)
+		}
 		switch {
 		case n.State == shardmap.NodeRemoved:
 			continue

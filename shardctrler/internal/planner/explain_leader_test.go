@@ -1,6 +1,8 @@
 package planner
 
 import (
+	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -56,4 +58,33 @@ func TestExplainTheCoresOfANodeThatSharesItsMachine(t *testing.T) {
 	o.Nodes[0].Cores, o.Nodes[0].HostShareMillicores, o.Nodes[0].Disk = 1, 666, topology.Disk{Free: 1 << 40, Total: 1 << 40}
 	x, err := ExplainNode(f.state, o, o.Nodes[0].ID)
 	wantFact(t, x, err, "it has 1 core, its share of a machine with other nodes")
+}
+
+func TestNoTextNamesAnEmptyZone(t *testing.T) {
+	check := func(text any, err error) {
+		t.Helper()
+		if s := fmt.Sprintf("%+v", text); err != nil || strings.Contains(s, `zone ""`) {
+			t.Errorf("got %s and the error %v, want no empty zone", s, err)
+		}
+	}
+	unzoned := machine{"", 4, 200 * gb}
+	f := newFleet(t, fixedGroups(1), gb, slices.Repeat([]machine{unzoned}, 3))
+	add, err := AddGroupsCommand(f.state, f.observe(), 1, 0 /* config */)
+	check(add, err)
+	check(explainPlacement(f.state, add.(topology.AddGroups)).Candidates, nil)
+
+	// Group 2 has a replica on node 1, which has no zone. Nodes 4 and 5 have no replica of it.
+	f = newFleet(t, fixedGroups(1), gb, append([]machine{unzoned}, machines(2, "ab", 4, 200*gb)...))
+	f.join(machine{"a", 4, 200 * gb}, unzoned, machine{"c", 4, 200 * gb})
+	for _, order := range []topology.MoveReplica{{Group: 2, From: 1, To: 4}, {Group: 2, From: 2, To: 5}} {
+		refusal := order.CheckZones(f.state, f.state.Groups[1])
+		if refusal == nil {
+			t.Fatalf("%+v was not refused", order)
+		}
+		check(refusal, nil)
+	}
+	f.mustOrder(topology.DrainNode{Node: 1})
+	f.mustOrder(topology.DrainNode{Node: 5})
+	x, err := ExplainGroup(f.state, f.observe(), 2)
+	check(x.Candidates, err)
 }

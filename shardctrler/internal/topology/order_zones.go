@@ -125,6 +125,12 @@ func (c MoveReplica) CheckZones(s *State, g Group) error {
 		return nil
 	case gain == leaderZoneRank:
 		return Stalef("node %d has the only replica of group %d in the leader-zone %q: choose a target in that zone", phrase.Node(c.From), g.ID, from)
+	case to == "":
+		return Stalef("group %d might be spread over fewer zones, because node %d has no zone: choose a target in a zone "+
+			"without another replica of the group", g.ID, phrase.Node(c.To))
+	case from == "":
+		return Stalef("group %d would be spread over fewer zones, because node %d is in zone %q: choose a target in a zone "+
+			"without a replica of the group", g.ID, phrase.Node(c.To), to)
 	}
 	return Stalef("group %d would be spread over fewer zones, because node %d is in zone %q: choose a target in zone %q, "+
 		"or in one without a replica of the group", g.ID, phrase.Node(c.To), to, from)
