@@ -43,6 +43,20 @@ func TestAShardCountsUntilItIsVerified(t *testing.T) {
 	}
 }
 
+func TestAReachedGoalSaysWhereTheShardsAre(t *testing.T) {
+	f := someFacts()
+	f.Map.Shards[0].Group, f.Moves = 3, nil
+	for want, g := range map[string]Goal{
+		"shard 0 is now served by group 3":     Shards(map[uint64]uint64{0: 3}),
+		"shards 0 1 are now served by group 3": Shards(map[uint64]uint64{0: 3, 1: 3}),
+		"2 shards have moved to group 3":       GroupsFilled([]uint64{3}),
+	} {
+		if p := g.check(f); p.Left != 0 || p.Text != want {
+			t.Errorf("got %+v, want %q", p, want)
+		}
+	}
+}
+
 func TestAShardIsServedOnceALeaderReportsIt(t *testing.T) {
 	f := someFacts()
 	f.Status.Shards = []*flotillav1.ShardStatus{{Shard: 0, State: "owned", Keys: -1}, {Shard: 1, State: "owned"}}

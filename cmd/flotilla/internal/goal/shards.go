@@ -27,8 +27,17 @@ func Shards(targets map[uint64]uint64) Goal {
 			return Progress{Undone: fmt.Sprintf("%s will not get there: a move was cancelled or has failed, or a later order has another target; "+
 				"see flotilla explain shard %d", listText("shard", undone), undone[0])}
 		}
-		return f.shardsLeft(shards, listText("shard", shards)+": in place")
+		return f.shardsLeft(shards, arrivalText(shards, slices.Collect(maps.Values(targets))))
 	}}
+}
+
+// arrivalText says that shards have reached their groups.
+func arrivalText(shards, groups []uint64) string {
+	verb := "are"
+	if len(shards) == 1 {
+		verb = "is"
+	}
+	return fmt.Sprintf("%s %s now served by %s", listText("shard", shards), verb, listText("group", groups))
 }
 
 // MoveEnded is the goal that a move has ended.
@@ -60,7 +69,7 @@ func GroupsFilled(groups []uint64) Goal {
 		if i := slices.IndexFunc(groups, func(id uint64) bool { return !slices.Contains(f.Config.GetShards(), id) }); i >= 0 {
 			return Progress{Undone: fmt.Sprintf("group %d gets no shard: it is being removed, its moves were cancelled, or the shards are pinned", groups[i])}
 		}
-		return f.shardsLeft(shards, fmt.Sprintf("%s: %s in place", listText("group", groups), phrase.Count(len(shards), "shard")))
+		return f.shardsLeft(shards, fmt.Sprintf("%s moved to %s", phrase.Plural(len(shards), "shard has", "shards have"), listText("group", groups)))
 	}}
 }
 
