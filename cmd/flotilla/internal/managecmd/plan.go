@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -35,6 +36,8 @@ func NewPlanCommand(g *cli.Globals) *cobra.Command {
 		Long: `Show which shards, replicas and leaders would move if nodes joined or failed, a
 node were drained, or groups were added or removed, and how many bytes would be
 copied. Nothing is changed. New nodes are assumed to be like a typical node of the cluster.
+The table names only the first few shards that each group would give to
+another; -o json lists all.
 
 --what-if is required. --add-nodes and --lose can be combined with each other
 and with one of --drain, --add-groups and --remove-group.`,
@@ -204,6 +207,10 @@ func printNodeChanges(out io.Writer, f *flotillav1.Foresight) error {
 	return t.Flush()
 }
 
+// routeRangesMax limits the shards and ranges of shards that a row names. The JSON output has all.
+const routeRangesMax = 4
+
+// printShardChanges prints a row for each pair of groups between which shards would move.
 func printShardChanges(out io.Writer, shards []*flotillav1.ShardChange) error {
 	type route struct{ from, to uint64 }
 	shardsByRoute := make(map[route][]uint64)
@@ -215,9 +222,13 @@ func printShardChanges(out io.Writer, shards []*flotillav1.ShardChange) error {
 		}
 		shardsByRoute[r] = append(shardsByRoute[r], s.Shard)
 	}
-	t := cli.NewTable(out, "from group", "to group", "shards")
+	t := cli.NewTable(out, "from group", "to group", "count", "shards")
 	for _, r := range routes {
-		t.Row(r.from, r.to, idsText(shardsByRoute[r]))
+		ranges := strings.Fields(idsText(shardsByRoute[r]))
+		if len(ranges) > routeRangesMax {
+			ranges = append(ranges[:routeRangesMax], "...")
+		}
+		t.Row(r.from, r.to, len(shardsByRoute[r]), strings.Join(ranges, " "))
 	}
 	return t.Flush()
 }
