@@ -11,6 +11,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
@@ -23,8 +24,9 @@ func NewEventsCommand(g *cli.Globals) *cobra.Command {
 		Short: "List what people did, and the decisions of the cluster with their reasons",
 		Long: `List the changes that operators requested and the decisions of the planner,
 with their reasons, newest last. A line may stand for many similar events, for
-example all moves of one decision; OUTCOME counts how they ended. With --all or
--o json, every event is listed. USER is who requested the change.
+example all moves of one decision; OUTCOME counts how they ended, and REASON
+also says why some were not done. With --all or -o json, every event is listed.
+USER is who requested the change.
 
 With --people, it lists only orders and clears, such as FLUSHDB and del --prefix,
 with the HOST of the client. The TIME of a clear lies just before its first
@@ -108,6 +110,8 @@ type eventGroup struct {
 	begunCount int
 	// endedByOutcome counts the finished operations by outcome.
 	endedByOutcome map[string]int
+	// causes has, for each outcome other than "done", the reason of the latest such event that gives one.
+	causes map[string]string
 }
 
 // outcomes lists the suffixes of the event kinds that end an operation or a move, such as "done" in "move-done".
@@ -140,7 +144,7 @@ func groupEvents(events []*flotillav1.Event) []*eventGroup {
 		kind, outcome := kindOf(e)
 		s := groupByKey[key{e.Decision, kind}]
 		if s == nil || e.Decision == 0 {
-			s = &eventGroup{kind: kind, decision: e.Decision, endedByOutcome: make(map[string]int)}
+			s = &eventGroup{kind: kind, decision: e.Decision, endedByOutcome: make(map[string]int), causes: make(map[string]string)}
 			groupByKey[key{e.Decision, kind}] = s
 			groups = append(groups, s)
 		}
@@ -148,6 +152,9 @@ func groupEvents(events []*flotillav1.Event) []*eventGroup {
 		s.user = cmp.Or(s.user, e.User)
 		if outcome != "" {
 			s.endedByOutcome[outcome]++
+		}
+		if cause := causeOf(e, outcome); cause != "" {
+			s.causes[outcome] = cause
 		}
 		if outcome == "" || s.begunCount == 0 { // The start event may be too old to have been kept.
 			s.subjects = append(s.subjects, report.SubjectText(e))
@@ -159,6 +166,17 @@ func groupEvents(events []*flotillav1.Event) []*eventGroup {
 	}
 	slices.SortFunc(groups, func(a, b *eventGroup) int { return cmp.Compare(a.position, b.position) })
 	return groups
+}
+
+// causeOf returns why an operation was not done, or "" if the event does not say that.
+func causeOf(e *flotillav1.Event, outcome string) string {
+	if outcome == "" || outcome == "done" {
+		return ""
+	}
+	if _, _, _, hasOnlyFigures := storedtext.CutMoveFigures(e.Reason); hasOnlyFigures {
+		return ""
+	}
+	return storedtext.WithoutOperation(e.Reason, e.Operation)
 }
 
 // newEventGroup returns the group of a single event.
@@ -190,8 +208,22 @@ func (s *eventGroup) outcome() string {
 	return cmp.Or(strings.Join(parts, ", "), "-")
 }
 
-// reason returns the common suffix of the events' reasons, or the first reason if there is none.
+// reason says why the operations were begun, and why some of them were not done.
 func (s *eventGroup) reason() string {
+	text := s.commonReason()
+	if s.begunCount == 0 && len(s.reasons) == 1 {
+		return text // That is the reason of the only event, which is an end.
+	}
+	for _, o := range outcomes {
+		if cause := s.causes[o]; cause != "" {
+			text += fmt.Sprintf("; %s: %s", o, cause)
+		}
+	}
+	return text
+}
+
+// commonReason returns the common suffix of the events' reasons, or the first reason if there is none.
+func (s *eventGroup) commonReason() string {
 	first := s.reasons[0]
 	commonParts := len(first)
 	for _, other := range s.reasons[1:] {

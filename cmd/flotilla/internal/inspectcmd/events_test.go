@@ -36,7 +36,7 @@ func TestEventsAreGrouped(t *testing.T) {
 	want := []string{
 		"ID TIME DECISION KIND SUBJECT OUTCOME USER REASON",
 		"8 - register node 4 - - joined",
-		"12 2 move 5 shards 3 done, 1 cancelled, 1 under way ops config 2: an operator adds 1 groups",
+		"12 2 move 5 shards 3 done, 1 cancelled, 1 under way ops config 2: an operator adds 1 groups; cancelled: an operator",
 		"13 - register node 5 - - joined",
 	}
 	var got []string
@@ -52,5 +52,26 @@ func TestEventsAreGrouped(t *testing.T) {
 	// The start events may no longer be kept.
 	if steps := groupEvents(events[8:11]); len(steps) != 1 || steps[0].outcome() != "3 done" {
 		t.Errorf("got %+v for end events alone, want one group with 3 done", steps)
+	}
+}
+
+func TestALineSaysWhyAnOperationWasNotDone(t *testing.T) {
+	event := func(kind, reason string) *flotillav1.Event {
+		return &flotillav1.Event{Decision: 1, Operation: 7, Kind: kind, Subject: "group 2", Reason: reason}
+	}
+	begun := event("transfer-leader", "operation 7: node 2 is preferred")
+	refused := event("transfer-leader-refused", "operation 7: given up: no answer")
+	for _, test := range []struct {
+		events []*flotillav1.Event
+		want   string
+	}{
+		{[]*flotillav1.Event{begun, refused}, "operation 7: node 2 is preferred; refused: given up: no answer"},
+		{[]*flotillav1.Event{begun, event("transfer-leader-done", "operation 7: it leads")}, begun.Reason},
+		{[]*flotillav1.Event{refused}, refused.Reason},
+		{[]*flotillav1.Event{event("move", "move 7: an order"), event("move-cancelled", "move 7: pause 0 us, 5 bytes")}, "move 7: an order"},
+	} {
+		if got := groupEvents(test.events)[0].reason(); got != test.want {
+			t.Errorf("got %q, want %q", got, test.want)
+		}
 	}
 }
