@@ -101,6 +101,7 @@ const (
 	//   - backup locations that the config group remembers
 	//   - newer users that nodes bring into a recovered config group
 	//   - the quarantine of a moved shard that differs from its old copies
+	//   - events of moves that do not push out the cluster's other events
 	Level9 = 9
 )
 

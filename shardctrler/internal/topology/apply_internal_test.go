@@ -4,7 +4,35 @@ import (
 	"errors"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
+
+func TestMovesPushOutOnlyThemselves(t *testing.T) {
+	// Each draft gets events of other kinds, then those of moves, and then other kinds again.
+	for _, test := range []struct {
+		level                uint32
+		before, moves, after int
+		wantMoves            int
+		wantOldest           EventID
+	}{
+		{protocol.Level8, 10, 2 * EventsMax, 0, EventsMax, EventsMax + 11},
+		{protocol.Level9, 10, 2 * EventsMax, 0, EventsMax - 10, 1},
+		{protocol.Level9, EventsMax, EventsMax, 0, moveEventsKept, moveEventsKept + 1},
+		{protocol.Level9, 0, EventsMax, EventsMax, 0, EventsMax + 1},
+	} {
+		d := newDraft(&State{Level: test.level}, 1, 1)
+		for i := range test.before + test.moves + test.after {
+			isMove := i >= test.before && i < test.before+test.moves
+			d.addEvent(Choose(isMove, [...]string{"move", "move-served", "move-done"}[i%3], "move-failed"), "shard 1", "")
+		}
+		trimEvents(d)
+		moves := len(Without(d.Events, func(e Event) bool { return e.Kind == "move-failed" }))
+		if len(d.Events) != EventsMax || moves != test.wantMoves || d.Events[0].ID != test.wantOldest {
+			t.Errorf("%+v: %d events are kept from ID %d on, and %d are routine moves", test, len(d.Events), d.Events[0].ID, moves)
+		}
+	}
+}
 
 func TestBoundsOfTheState(t *testing.T) {
 	d := newDraft(new(State), 1, 1)

@@ -17,6 +17,9 @@ const (
 	EventsMax      = 2_048
 	orderEventsMax = 1_024
 	clearEventsMax = 512
+	// moveEventsKept is how many of the cluster's own events may be routine steps of moves before they push out only
+	// each other. It applies from feature level 9 on.
+	moveEventsKept = EventsMax / 2
 	// repetitionsKept is how many events of one kind or range do not count as a flood.
 	repetitionsKept = 16
 )
@@ -106,11 +109,40 @@ func trimEvents(d *draft) {
 		}
 	}
 	isSurplus := make(map[EventID]bool)
-	for _, e := range slices.Concat(own[:max(0, len(own)-EventsMax)], surplusOf(orders, orderEventsMax), surplusOf(cleared, clearEventsMax)) {
+	for _, e := range slices.Concat(ownSurplus(own, d.Has(protocol.Level9)), surplusOf(orders, orderEventsMax), surplusOf(cleared, clearEventsMax)) {
 		isSurplus[e.ID] = true
 		d.touched[e.key()] = true
 	}
 	d.Events = slices.DeleteFunc(copyOnWrite(d, recordEvent, d.Events), func(e Event) bool { return isSurplus[e.ID] })
+}
+
+// ownSurplus chooses the cluster's own events to delete, the oldest first. If movesGoFirst is true, it begins with the
+// routine events of moves beyond moveEventsKept. Otherwise one wave of moves would push out everything, even its own cause.
+func ownSurplus(own []*Event, movesGoFirst bool) (surplus []*Event) {
+	excess := max(0, len(own)-EventsMax)
+	if excess == 0 || !movesGoFirst {
+		return own[:excess]
+	}
+	routine := Without(own, func(e *Event) bool { return !e.isRoutineMove() })
+	moves := min(excess, max(0, len(routine)-moveEventsKept))
+	others := excess - moves
+	for _, e := range own {
+		switch {
+		case moves > 0 && e.isRoutineMove():
+			moves--
+		case others > 0:
+			others--
+		default:
+			continue
+		}
+		surplus = append(surplus, e)
+	}
+	return surplus
+}
+
+// isRoutineMove reports whether an event is one of the three that every successful move has.
+func (e *Event) isRoutineMove() bool {
+	return e.Kind == "move" || e.Kind == "move-served" || e.Kind == "move-done"
 }
 
 // surplusOf chooses the events to delete so that at most limit remain. Each is from the user with the most events, and
