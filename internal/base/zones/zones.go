@@ -10,3 +10,21 @@ func CanSurviveZoneLoss(voters int, nodesByZone map[string]int) bool {
 	}
 	return placeableVoters >= voters
 }
+
+// CanSurviveWithUnzoned is like CanSurviveZoneLoss. The zone "" has the nodes without a zone, which count as lost together
+// with whichever zone fails.
+func CanSurviveWithUnzoned(voters int, nodesByZone map[string]int) bool {
+	mayFail := (voters - 1) / 2
+	for unzonedVoters := range min(nodesByZone[""], mayFail) + 1 {
+		slots := unzonedVoters
+		for zone, n := range nodesByZone {
+			if zone != "" {
+				slots += min(n, mayFail-unzonedVoters)
+			}
+		}
+		if slots >= voters {
+			return true
+		}
+	}
+	return false
+}

@@ -9,6 +9,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
+	"github.com/flotilla-kv/flotilla/internal/base/zones"
 	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -119,7 +120,7 @@ func (p stopCheck) obstacleFor(g *flotillav1.GroupStatus) string {
 	case g.Joint:
 		return "the membership is changing"
 	}
-	var lostVoters, joiningNodes []string
+	var lostVoters, lostZones, joiningNodes []string
 	voters := 0
 	for _, r := range g.Replicas {
 		if r.Role == "learner" {
@@ -131,6 +132,7 @@ func (p stopCheck) obstacleFor(g *flotillav1.GroupStatus) string {
 		voters++
 		if why := p.whyLost(g, r); why != "" {
 			lostVoters = append(lostVoters, p.name(r.NodeId)+" "+why)
+			lostZones = append(lostZones, p.nodes[r.NodeId].GetZone())
 		}
 	}
 	slices.Sort(lostVoters)
@@ -143,6 +145,8 @@ func (p stopCheck) obstacleFor(g *flotillav1.GroupStatus) string {
 		return fmt.Sprintf("the new replica on %s may replace one that the majority needs", joinNames(joiningNodes))
 	case g.Id != uint64(raft.ConfigGroup) && wantedReplicas > 0 && voters > wantedReplicas && len(lostVoters) > (wantedReplicas-1)/2:
 		return fmt.Sprintf("it is shrinking to %s, and may keep the wrong ones: %s", phrase.Count(wantedReplicas, "replica"), strings.Join(lostVoters, ", "))
+	case len(lostVoters) > 1 && !isOneZone(lostZones) && p.shrinksForZones(g):
+		return fmt.Sprintf("it is about to shrink to %d replicas in different zones, and may keep the wrong ones: %s", configReplicas, strings.Join(lostVoters, ", "))
 	}
 	if shrunk := p.shrunkConfigGroup(g); shrunk != nil {
 		if why := p.obstacleFor(shrunk); why != "" {
@@ -150,6 +154,38 @@ func (p stopCheck) obstacleFor(g *flotillav1.GroupStatus) string {
 		}
 	}
 	return ""
+}
+
+// isOneZone reports whether all elements name the same zone.
+func isOneZone(names []string) bool {
+	return !slices.ContainsFunc(names, func(zone string) bool { return zone == "" || zone != names[0] })
+}
+
+// shrinksForZones mirrors a rule of the planner. It reports whether a group is the config group, and may keep only one voter in
+// each of three zones at any moment, because only then it survives the loss of any zone.
+func (p stopCheck) shrinksForZones(g *flotillav1.GroupStatus) bool {
+	if g.Id != uint64(raft.ConfigGroup) || p.plannerWaitsForZones() {
+		return false
+	}
+	voters, votersByZone := 0, make(map[string]int)
+	for _, r := range g.Replicas {
+		switch node := p.nodes[r.NodeId]; {
+		case r.Role == "learner":
+		case !IsServing(node):
+			// The planner waits for this node. Once that is back, the group lacks one voter less.
+			return false
+		default:
+			voters++
+			votersByZone[node.GetZone()]++
+		}
+	}
+	nodesByZone := make(map[string]int)
+	for _, node := range p.nodes {
+		if isDependable(node) {
+			nodesByZone[node.GetZone()]++
+		}
+	}
+	return int(p.status.Replicas) < voters && zones.CanSurviveWithUnzoned(configReplicas, votersByZone) && !zones.CanSurviveWithUnzoned(voters, nodesByZone)
 }
 
 // whyLost returns the reason why a voter would not count toward the majority, or "".

@@ -39,6 +39,10 @@ func TestCanStop(t *testing.T) {
 			s.Nodes[2].Node.State = "draining"
 			s.Nodes[3].Node.State = "down"
 		}},
+		{"group 1: it is about to lose its replicas on draining nodes", func(s status) {
+			s.Nodes[2].Node.State = "draining"
+			s.Nodes[3].Node.OnProbation = true
+		}},
 		{"node 3 (c) is in maintenance", func(s status) { s.Nodes[2].MaintenanceUntilMs = 1 }},
 		{"", func(s status) { s.Nodes[0].MaintenanceUntilMs = 1 }},
 		{"is shrinking to 1 replica", func(s status) { s.Replicas = 1 }},
@@ -91,6 +95,30 @@ func TestSurvivalForeseesASmallerConfigGroup(t *testing.T) {
 	s := clusterOf(5, "up", "up", "up", "up", "draining")
 	if got := SurvivalOf(s).Failures; got != 1 {
 		t.Errorf("the cluster survives %d failures, want the 1 of a config group with four voters", got)
+	}
+}
+
+// Five voters of the config group survive the loss of a zone only if no zone has three.
+func TestCanStopForeseesAShrinkForZones(t *testing.T) {
+	for _, test := range []struct {
+		nodes    string
+		stopping []uint64
+		isOK     bool
+	}{
+		{"up a,up a,up a,up b,up c", []uint64{1, 4}, false},
+		{"up a,up a,up a,up b,up c", []uint64{1, 2}, true},
+		{"up a,up a,up a,up b,up c", []uint64{4}, true},
+		{"up a,up a,down a,up b,up c", []uint64{4}, true},
+		{"up a,up a,up b,up b,up c", []uint64{1, 4}, true},
+		{"up a,up a,up a,up b,up b", []uint64{1, 4}, true},
+		{"up a,up b,up c,up d,up", []uint64{1, 4}, true},
+		{"up,up,up,up,up", []uint64{1, 4}, true},
+	} {
+		s := clusterOf(5, strings.Split(test.nodes, ",")...)
+		s.Replicas, s.Groups = 3, s.Groups[:1]
+		if got := CanStop(s, test.stopping, time.Now()); got.OK != test.isOK {
+			t.Errorf("%+v: got %+v", test, got)
+		}
 	}
 }
 

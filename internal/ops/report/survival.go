@@ -241,6 +241,9 @@ func (c *statusIndex) isEmpty(g *flotillav1.GroupStatus) bool {
 // IsServing reports whether a node is up or draining.
 func IsServing(n *flotillav1.Node) bool { return n.GetState() == "up" || n.GetState() == "draining" }
 
+// isDependable reports whether the planner counts on a node for replicas. It may give up one on probation at any moment.
+func isDependable(n *flotillav1.Node) bool { return n.GetState() == "up" && !n.GetOnProbation() }
+
 // RepairBegin returns when the cluster will begin to replace a node that is down, in RFC 3339 format. It returns "" if that
 // time has passed, or if no repair is planned.
 func RepairBegin(s *flotillav1.ClusterStatus, n *flotillav1.NodeStatus) string {
@@ -402,7 +405,17 @@ func (c *statusIndex) grownGroup(g *flotillav1.GroupStatus, n replicaCounts) *fl
 // if there are enough nodes, it returns nil.
 func (c *statusIndex) shrunkConfigGroup(g *flotillav1.GroupStatus) *flotillav1.GroupStatus {
 	n := c.countReplicas(g)
-	if g.Id != uint64(raft.ConfigGroup) || n.staying == n.voters || n.staying == 0 || c.upCount >= n.voters {
+	if g.Id != uint64(raft.ConfigGroup) || n.staying == n.voters || n.staying == 0 {
+		return nil
+	}
+	places := 0
+	for id, node := range c.nodes {
+		isVoter := slices.ContainsFunc(g.Replicas, func(r *flotillav1.ReplicaStatus) bool { return r.NodeId == id && r.Role != "learner" })
+		if isDependable(node) || (isVoter && node.GetState() == "up") {
+			places++
+		}
+	}
+	if places >= n.voters {
 		return nil
 	}
 	isDraining := func(r *flotillav1.ReplicaStatus) bool { return c.nodes[r.NodeId].GetState() == "draining" }

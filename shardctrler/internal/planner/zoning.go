@@ -110,17 +110,5 @@ func (z zoning) survivesAnyZone(voters int, nodesByZone map[string]int) bool {
 	if !z.mixed {
 		return zones.CanSurviveZoneLoss(voters, nodesByZone)
 	}
-	mayFail := (voters - 1) / 2
-	for unzonedVoters := range min(nodesByZone[""], mayFail) + 1 {
-		slots := unzonedVoters
-		for zone, n := range nodesByZone {
-			if zone != "" {
-				slots += min(n, mayFail-unzonedVoters)
-			}
-		}
-		if slots >= voters {
-			return true
-		}
-	}
-	return false
+	return zones.CanSurviveWithUnzoned(voters, nodesByZone)
 }
