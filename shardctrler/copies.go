@@ -39,6 +39,8 @@ type publishedTurn struct {
 	reports   []*flotillav1.NodeReport
 	forecasts *forecaster
 	setbacks  planner.Setbacks
+	// workedAt is the time of the last turn with a copy or an operation, or of the first turn of the term.
+	workedAt time.Time
 	// outlook returns the work that is left in that state, and what blocks it. It is computed once, and only on demand.
 	outlook func() planner.Outlook
 }
@@ -46,8 +48,17 @@ type publishedTurn struct {
 func (l *reconcilerLoop) publishTurn(in TurnInput) {
 	observed := l.reconciler.observed
 	setbacks := planner.Setbacks{Refused: l.reconciler.refusals.groups(), Stalled: l.reconciler.stalls.isStalled}
+	workedAt := in.Now
+	if last := l.c.lastTurn.Load(); last != nil && last.term == l.term && !hasWork(in.State) {
+		workedAt = last.workedAt
+	}
 	l.c.lastTurn.Store(&publishedTurn{term: l.term, state: in.State, observed: observed, reports: in.Reports, forecasts: l.forecasts,
-		setbacks: setbacks, outlook: sync.OnceValue(func() planner.Outlook { return setbacks.LookAhead(in.State, observed) })})
+		setbacks: setbacks, workedAt: workedAt, outlook: sync.OnceValue(func() planner.Outlook { return setbacks.LookAhead(in.State, observed) })})
+}
+
+// hasWork reports whether a copy or an operation is under way.
+func hasWork(s *topology.State) bool {
+	return len(s.Operations) > 0 || len(s.MovesUnderWay()) > 0 || s.MembershipsChanging()
 }
 
 // ListCopies lists the copies that run or wait, and tells whether the planner has anything left to do.
@@ -81,6 +92,7 @@ func (server *CopiesServer) list(ctx context.Context, r *flotillav1.ListCopiesRe
 			return nil, err
 		}
 	}
+	outlook = outlook.AfterWork(time.Since(turn.workedAt))
 	list := newCopyList(s, int(r.Limit))
 	list.addOutlook(outlook, reportedCopies(turn.reports))
 	list.addWaitsOfMoves(turn.reports)

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/planner"
@@ -75,6 +76,42 @@ func TestAForecastIsShared(t *testing.T) {
 		}
 		if f.requestIfDue(forecastRequest{state: new(topology.State)}) == nil {
 			t.Error("another state needs no new forecast")
+		}
+	})
+}
+
+// TestNothingMovesAfterBalance grows a cluster whose moves keep the nodes busy. A second wave of moves evens out the groups.
+func TestNothingMovesAfterBalance(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		f := newFakeCluster(t)
+		defer f.close()
+		f.isLoaded = true
+		a := f.add("a", "")
+		f.add("b", "")
+		f.add("c", "")
+		mustInit(t, a, &flotillav1.InitRequest{Shards: 256, Replicas: 3, Groups: 4, AutoGroups: true})
+		awaitBalance := func() {
+			for began := time.Now(); ; time.Sleep(time.Second) {
+				q, err := NewCopiesServer(a.controller()).ListCopies(t.Context(), &flotillav1.ListCopiesRequest{Confirm: true})
+				if err == nil && q.Balanced {
+					return
+				}
+				if time.Since(began) > 5*time.Minute {
+					t.Fatalf("the cluster is not balanced: %v (error %v)", q.GetObstacles(), err)
+				}
+			}
+		}
+		waitSettled(t, f, 30*time.Second, 3 /* nodes */, 4 /* groups */, 256 /* shards */, 3 /* voters */)
+		awaitBalance()
+		time.Sleep(time.Minute)
+		f.add("d", "")
+		f.add("e", "")
+		time.Sleep(5 * time.Second)
+		awaitBalance()
+		balanced := a.machine.State().Config()
+		time.Sleep(2 * time.Minute)
+		if config := a.machine.State().Config(); config.Num != balanced.Num {
+			t.Errorf("shards have moved after the cluster was balanced: %s", config.Reason)
 		}
 	})
 }

@@ -33,6 +33,9 @@ type fakeCluster struct {
 	// Each node has this disk, and each group this size. They must be set before the first node is added.
 	diskFree, diskTotal uint64
 	groupSize           *flotillav1.GroupSize
+	// If isLoaded is true, each shard has a few reads, and all nodes are 75 % busy for 20 seconds after a step of a move.
+	// That is how long the samples of a real node can show it.
+	isLoaded bool
 
 	t *testing.T
 	// latency delays each message of a stream. It must be set before any stream starts.
@@ -54,6 +57,8 @@ type fakeCluster struct {
 	nodes map[string]*fakeNode
 	// stallMoves makes all moves stop progressing.
 	stallMoves bool
+	// movedAt is the time of the last step of a move.
+	movedAt time.Time
 	// spoil, if set, replaces each proposal to the config group.
 	spoil  func(command []byte) []byte
 	closed bool
@@ -181,7 +186,7 @@ func (n *fakeNode) start() {
 	}
 	levels := protocol.NewLevels(n.highestLevel, n.prepared, n.prepare)
 	ctrl := New(Options{Levels: levels, Registration: n.reg, Home: n, Shards: n, Peers: n, Meet: f.meet, Dial: n.dial, Alive: f.isAlive,
-		LastMap: n.lastMap, Logger: logger,
+		LastMap: n.lastMap, Logger: logger, Vitals: f.vitals,
 		Disk:    func() (free, total uint64) { return f.diskFree, f.diskTotal },
 		SaveMap: func(b []byte) error { f.mu.Lock(); defer f.mu.Unlock(); n.lastMap = b; return nil }})
 	listener := bufconn.Listen(1 << 20)
@@ -660,6 +665,9 @@ func (n *fakeNode) changeMembership(id raft.GroupID, epoch uint64, voters, learn
 		next.Epoch = epoch + 2
 	}
 	g.membership = next
+	if !slices.ContainsFunc(voters, func(m raft.Member) bool { return m.Node == g.leader }) {
+		g.leader = 0
+	}
 	f.mu.Unlock()
 	f.notifyAll()
 	return nil
@@ -709,6 +717,7 @@ func (n *fakeNode) Import(id raft.GroupID, number uint64, order *flotillav1.Impo
 	case n.cluster.stallMoves:
 	case move.phase < len(fakePhases)-1:
 		move.phase++
+		n.cluster.movedAt = time.Now()
 		if fakePhases[move.phase] == phaseVerifying {
 			from := n.cluster.groups[raft.GroupID(order.GetFromGroup())]
 			from.shards = slices.DeleteFunc(from.shards, func(s shardmap.ShardID) bool { return s == shard })
@@ -769,7 +778,27 @@ func (n *fakeNode) TxnWaits(id raft.GroupID) []*flotillav1.TxnWait {
 	return []*flotillav1.TxnWait{{Group: uint64(id), ForGroup: uint64(raft.ConfigGroup) + 1, Count: 1}}
 }
 
-func (n *fakeNode) Load(raft.GroupID, raft.Term, bool) *flotillav1.GroupLoad { return nil }
+func (n *fakeNode) Load(id raft.GroupID, _ raft.Term, _ bool) *flotillav1.GroupLoad {
+	if !n.cluster.isLoaded {
+		return nil
+	}
+	n.cluster.mu.Lock()
+	defer n.cluster.mu.Unlock()
+	load := &flotillav1.GroupLoad{Group: uint64(id), MeasuredMs: time.Hour.Milliseconds()}
+	for _, shard := range slices.Sorted(slices.Values(n.cluster.groups[id].shards)) {
+		load.Shards = append(load.Shards, &flotillav1.ShardLoad{Shard: uint64(shard), ReadsPerS: 2})
+	}
+	return load
+}
+
+func (f *fakeCluster) vitals() *flotillav1.Vitals {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if !f.isLoaded || time.Since(f.movedAt) > 20*time.Second {
+		return nil
+	}
+	return &flotillav1.Vitals{BusyCores: 0.75}
+}
 
 func (n *fakeNode) Size(raft.GroupID) *flotillav1.GroupSize { return n.cluster.groupSize }
 

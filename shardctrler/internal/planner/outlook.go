@@ -52,6 +52,17 @@ func (o Outlook) IsBalanced() bool {
 // causeBusyNodes is the only obstacle that a balanced cluster can have. The load may never drop, so nobody should wait for it.
 const causeBusyNodes = "busy-nodes"
 
+// AfterWork returns the outlook of a cluster whose last copy or operation ended a given time ago. Busy nodes count as
+// balanced only once that is LoadSettleTime. Until then the work itself may be what keeps them busy, and shards would
+// begin to move as soon as the next figures arrive.
+func (o Outlook) AfterWork(elapsed time.Duration) Outlook {
+	if left := topology.LoadSettleTime - elapsed; left > 0 && o.IsBalanced() && len(o.Obstacles) > 0 {
+		text := fmt.Sprintf("the planner measures for up to %v whether the nodes stay busy", wholeSeconds(left))
+		o.Obstacles = append(slices.Clip(o.Obstacles), Obstacle{ObstacleBusy, "load-wait", text})
+	}
+	return o
+}
+
 // Has reports whether there is an obstacle of the given kind.
 func (o Outlook) Has(kind ObstacleKind) bool {
 	return slices.ContainsFunc(o.Obstacles, func(obstacle Obstacle) bool { return obstacle.Kind == kind })

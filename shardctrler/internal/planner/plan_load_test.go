@@ -227,6 +227,9 @@ func TestTheOutlookNamesBusyNodesThatHoldUpShards(t *testing.T) {
 		if !LookAhead(f.state, f.last).IsBalanced() {
 			t.Error("a wait for the planner would last as long as the load")
 		}
+		if outlook := LookAhead(f.state, f.last); outlook.AfterWork(time.Second).IsBalanced() || !outlook.AfterWork(time.Minute).IsBalanced() {
+			t.Error("busy nodes must end a wait only if the cluster's own copies cannot be the cause")
+		}
 		clear(f.otherWork)
 		f.run(topology.RestTime)
 		if outlook := LookAhead(f.state, f.last); f.moves == 0 || len(outlook.Obstacles) > 0 {
