@@ -54,6 +54,7 @@ const (
 const (
 	kindLeader    = 1
 	kindHighWater = 2
+	kindFailure   = 3
 )
 
 var errMalformed = errors.New("malformed")

@@ -21,8 +21,14 @@ func (d *delegate) NodeMeta(limit int) []byte {
 	return d.gossip.encodedMeta
 }
 
-// NotifyMsg handles a broadcast of another node.
+// NotifyMsg handles a message of another node.
 func (d *delegate) NotifyMsg(b []byte) {
+	if f, isFailure := decodeFailure(b); isFailure {
+		d.gossip.mu.Lock()
+		defer d.gossip.mu.Unlock()
+		d.gossip.memberTable.noteFailure(f)
+		return
+	}
 	hint, revision, err := decodeMessage(b)
 	switch {
 	case err != nil:

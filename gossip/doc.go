@@ -55,8 +55,9 @@
 //
 // # Messages
 //
-//	1 | group 8 | node 8 | term 8    node leads the group in this term
-//	2 | revision 8                   a shard map of this revision exists
+//	1 | group 8 | node 8 | term 8              node leads the group in this term
+//	2 | revision 8                             a shard map of this revision exists
+//	3 | cause 1 | node 8 | boot 8 | cluster    this process stops for a fatal error; releases up to 0.8.0 ignore it
 //
 // # What it refuses
 //

@@ -497,6 +497,7 @@ func FuzzDecode(f *testing.F) {
 	}
 	f.Add(encodeHint(Hint{1, 2, 3}))
 	f.Add(encodeHighWater(4))
+	f.Add(failure{1, 2, 3, "c"}.encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if m, err := decodeMeta(b); err == nil {
 			if encoded, err := m.encode("127.0.0.1:1"); err != nil || len(encoded) > metaBytesMax {
@@ -504,5 +505,6 @@ func FuzzDecode(f *testing.F) {
 			}
 		}
 		decodeMessage(b)
+		decodeFailure(b)
 	})
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/clustername"
+	"github.com/flotilla-kv/flotilla/raft"
 )
 
 const (
@@ -32,6 +33,8 @@ type memberTable struct {
 	members map[string]*memberEntry
 	// visible caches the result of list. It is nil after a change.
 	visible []Member
+	// failures holds the announced failures of the nodes that have not started since.
+	failures map[raft.NodeID]failure
 
 	// choice is the result of the scan with the number choiceScan. lastScan is the number of the latest scan
 	// that has begun.
@@ -60,7 +63,8 @@ type foreignCluster struct {
 }
 
 func newMemberTable(o Options) *memberTable {
-	return &memberTable{own: o.Meta, isStrict: o.Strict, hasSeeds: len(o.Join) > 0, members: make(map[string]*memberEntry), foreignClusters: make(map[string]foreignCluster)}
+	return &memberTable{own: o.Meta, isStrict: o.Strict, hasSeeds: len(o.Join) > 0, members: make(map[string]*memberEntry),
+		failures: make(map[raft.NodeID]failure), foreignClusters: make(map[string]foreignCluster)}
 }
 
 // isChoosing reports whether this node has no cluster, and joins only the one that its settings lead to.
@@ -107,6 +111,7 @@ func (r *memberTable) put(name string, m Member) {
 	}
 	r.members[name] = &memberEntry{Member: m, wasNew: wasNew}
 	r.visible = nil
+	r.forgetFailure(m.Meta)
 }
 
 func (r *memberTable) remove(name string) {
