@@ -65,6 +65,8 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		},
 		ClusterName: n.options.ClusterName,
 
+		StopCauses: n.gossip.StopCauses,
+
 		CertificateNames:   n.security.Names,
 		ClientsWithoutUser: func() []*flotillav1.SeenClient { return n.servers.guard.ClientsWithoutUser() },
 

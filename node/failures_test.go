@@ -2,12 +2,16 @@ package node
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -97,6 +101,37 @@ func TestAFatalErrorCountsTowardProbation(t *testing.T) {
 		n.stop()
 		if got := cl.start(0).failures.Report(); len(got) != 1 {
 			t.Errorf("the node reports the failures %v, want one", got)
+		}
+	})
+}
+
+func TestTheStatusSaysWhyANodeHasStopped(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		n := cl.createCluster(3)[2]
+		whyDown := func() (text string) {
+			for _, c := range report.Judge(cl.Status(), time.Now()).ConcernsOfKind(concern.NodeDown) {
+				text += c.Text
+			}
+			return text
+		}
+		for _, test := range []struct {
+			err  error
+			want string
+		}{
+			{raft.ErrConflictsCommitted, "follow docs/runbooks/diverged.md"},
+			{errors.New("any other error"), "is down"},
+			{syscall.EIO, "docs/runbooks/troubleshooting.md"},
+		} {
+			n.fail(fmt.Errorf("group 2: %w", test.err))
+			<-n.Failed()
+			n.stop()
+			time.Sleep(time.Minute)
+			if got := whyDown(); !strings.HasSuffix(got, test.want) {
+				t.Errorf("after %q, the status says %q, want it to end with %q", test.err, got, test.want)
+			}
+			n = cl.start(n.index)
+			wait.For(t, "the node is back", func() bool { return whyDown() == "" })
+			time.Sleep(10 * time.Second)
 		}
 	})
 }

@@ -2,8 +2,14 @@ package node
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"sync/atomic"
+	"syscall"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
 // lifecycle holds the state that all goroutines of a node share: the signal to stop,
@@ -23,6 +29,8 @@ type lifecycle struct {
 	failed chan error
 	// crashed is true after a fatal error. The stop that follows does not count as orderly.
 	crashed atomic.Bool
+	// stopCause holds the flotillav1.StopCause of that error.
+	stopCause atomic.Int32
 
 	// closeOnce ensures that Stop closes the parts only once.
 	closeOnce sync.Once
@@ -41,3 +49,17 @@ func (l *lifecycle) makeContext() {
 
 // run runs work in a goroutine that must end before the connections and stores close.
 func (l *lifecycle) run(work func(context.Context)) { l.running.Go(func() { work(l.ctx) }) }
+
+// stopCauseOf classifies a fatal error for the other nodes. It leaves out the errors that need not stop the node as a whole,
+// such as that of a second process with a copy of its data.
+func stopCauseOf(err error) flotillav1.StopCause {
+	switch {
+	case errors.Is(err, raft.ErrConflictsCommitted):
+		return flotillav1.StopCause_STOP_CAUSE_DIVERGED
+	case errors.Is(err, raft.ErrNewerVersion):
+		return flotillav1.StopCause_STOP_CAUSE_OLD_RELEASE
+	case errors.Is(err, syscall.EIO), errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EROFS), statestore.IsDamage(err):
+		return flotillav1.StopCause_STOP_CAUSE_DISK
+	}
+	return flotillav1.StopCause_STOP_CAUSE_UNSPECIFIED
+}

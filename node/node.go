@@ -14,6 +14,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/flotilla-kv/flotilla/gossip"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/version"
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
@@ -338,6 +339,7 @@ func (n *Node) fail(err error) {
 	n.life.failOnce.Do(func() {
 		n.life.stopping.Store(true)
 		n.life.crashed.Store(true)
+		n.life.stopCause.Store(int32(stopCauseOf(err)))
 		if errors.Is(err, syscall.EIO) || statestore.IsDamage(err) { // A replica may notice it before its store does.
 			probation.MarkDiskError(n.options.DataDir, n.logger)
 		}
@@ -414,6 +416,9 @@ func (n *Node) Stop(ctx context.Context) error {
 // closeAll closes the parts that are open: first those that accept requests, then those
 // that process them, and the stores last.
 func (n *Node) closeAll(ctx context.Context) error {
+	if cause := n.life.stopCause.Load(); cause != 0 && n.gossip.Gossip != nil {
+		n.gossip.AnnounceFailure(gossip.Cause(cause)) // This comes first, because a failed node gets little time to stop.
+	}
 	n.life.cancel()
 	n.admission.Close()
 	if n.failures != nil && !n.life.crashed.Load() {

@@ -67,6 +67,8 @@ type Options struct {
 	// Failures lists the latest failures of this node, the oldest first. A node that keeps failing is put
 	// on probation. It is called for each node report, and may be nil.
 	Failures func() []*flotillav1.NodeFailure
+	// StopCauses, if set, returns why other nodes have stopped by themselves, by their IDs.
+	StopCauses func() map[uint64]flotillav1.StopCause
 	// Checker looks for damage on this node. If it is nil, the controller starts no checks.
 	Checker Checker
 	// Disk returns the free and total bytes of the data disk, or zeros if they are unknown. It may be nil.

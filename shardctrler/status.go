@@ -95,6 +95,9 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	}
 	report.Snapshots = host.Snapshots()
 	report.Absences = c.absences()
+	if c.options.StopCauses != nil {
+		report.StopCauses = c.options.StopCauses()
+	}
 	if _, _, machine := c.parts(); machine != nil {
 		report.Maintenances = maintenancesToWire(machine.State())
 	}
@@ -242,6 +245,7 @@ func combineReports(m *shardmap.Map, reports []nodeResponse, groups []*flotillav
 	s.Replicas = m.GroupReplicas
 	addBytes(s.Nodes, groups)
 	addAbsences(s, reports)
+	addStopCauses(s.Nodes, reports)
 	addMaintenances(s.Nodes, reports)
 	// Lost shards are taken from the leader's report below.
 	_, plannerWaits = splitLostShards(plannerWaits)
@@ -353,6 +357,18 @@ func addAbsences(s *flotillav1.ClusterStatus, reports []nodeResponse) {
 					n.ReplacedAtMs = a.ReplacedAtMs
 				}
 			}
+		}
+	}
+}
+
+// addStopCauses sets why the unresponsive nodes have stopped, if any other node knows that.
+func addStopCauses(nodes []*flotillav1.NodeStatus, reports []nodeResponse) {
+	for _, n := range nodes {
+		if n.Replicas >= 0 {
+			continue
+		}
+		for _, r := range reports {
+			n.StopCause = cmp.Or(n.StopCause, r.report.GetStopCauses()[n.Node.Id])
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/storage/datadir"
@@ -57,6 +58,12 @@ func TestANodeWithAnotherHistoryKeepsIt(t *testing.T) {
 		return nil
 	})
 	wantExitWithMessage(t, c.Process(markedNodes()[0]), "has another history here than at its leader", "docs/runbooks/diverged.md")
+	wait.NoError(t, func() error {
+		if out, err := c.TryRun(t.Context(), "status"); !strings.Contains(out, "docs/runbooks/diverged.md") {
+			return fmt.Errorf("the status does not name the runbook: %s (error %v)", out, err)
+		}
+		return nil
+	})
 	c.KillAll()
 	for _, node := range markedNodes() {
 		before := readFiles(t, c.Nodes[node].DataDir)

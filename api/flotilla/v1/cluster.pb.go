@@ -70,6 +70,62 @@ func (KeyHash) EnumDescriptor() ([]byte, []int) {
 	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{0}
 }
 
+// StopCause is a kind of fatal error. Gossip carries it in one byte.
+type StopCause int32
+
+const (
+	StopCause_STOP_CAUSE_UNSPECIFIED StopCause = 0
+	// A replica has another history than its leader.
+	StopCause_STOP_CAUSE_DIVERGED StopCause = 1
+	// The disk has failed, or has returned damaged data.
+	StopCause_STOP_CAUSE_DISK StopCause = 2
+	// The node has received data that only a newer release can read.
+	StopCause_STOP_CAUSE_OLD_RELEASE StopCause = 3
+)
+
+// Enum value maps for StopCause.
+var (
+	StopCause_name = map[int32]string{
+		0: "STOP_CAUSE_UNSPECIFIED",
+		1: "STOP_CAUSE_DIVERGED",
+		2: "STOP_CAUSE_DISK",
+		3: "STOP_CAUSE_OLD_RELEASE",
+	}
+	StopCause_value = map[string]int32{
+		"STOP_CAUSE_UNSPECIFIED": 0,
+		"STOP_CAUSE_DIVERGED":    1,
+		"STOP_CAUSE_DISK":        2,
+		"STOP_CAUSE_OLD_RELEASE": 3,
+	}
+)
+
+func (x StopCause) Enum() *StopCause {
+	p := new(StopCause)
+	*p = x
+	return p
+}
+
+func (x StopCause) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (StopCause) Descriptor() protoreflect.EnumDescriptor {
+	return file_flotilla_v1_cluster_proto_enumTypes[1].Descriptor()
+}
+
+func (StopCause) Type() protoreflect.EnumType {
+	return &file_flotilla_v1_cluster_proto_enumTypes[1]
+}
+
+func (x StopCause) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use StopCause.Descriptor instead.
+func (StopCause) EnumDescriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{1}
+}
+
 type InitRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Shards   uint32                 `protobuf:"varint,1,opt,name=shards,proto3" json:"shards,omitempty"`
@@ -1953,7 +2009,9 @@ type NodeStatus struct {
 	// disk_reserve is the number of bytes on the disk that new data may not use.
 	DiskReserve uint64 `protobuf:"varint,22,opt,name=disk_reserve,json=diskReserve,proto3" json:"disk_reserve,omitempty"`
 	// waits has the lines of not_ready with their kinds.
-	Waits         []*Wait `protobuf:"bytes,23,rep,name=waits,proto3" json:"waits,omitempty"`
+	Waits []*Wait `protobuf:"bytes,23,rep,name=waits,proto3" json:"waits,omitempty"`
+	// stop_cause says why a node that is down has stopped by itself, if another node has heard that.
+	StopCause     StopCause `protobuf:"varint,24,opt,name=stop_cause,json=stopCause,proto3,enum=flotilla.v1.StopCause" json:"stop_cause,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2119,6 +2177,13 @@ func (x *NodeStatus) GetWaits() []*Wait {
 		return x.Waits
 	}
 	return nil
+}
+
+func (x *NodeStatus) GetStopCause() StopCause {
+	if x != nil {
+		return x.StopCause
+	}
+	return StopCause_STOP_CAUSE_UNSPECIFIED
 }
 
 type GroupStatus struct {
@@ -2810,6 +2875,8 @@ type NodeReport struct {
 	TxnWaits []*TxnWait `protobuf:"bytes,15,rep,name=txn_waits,json=txnWaits,proto3" json:"txn_waits,omitempty"`
 	// Only nodes with an up-to-date replica of the config group report absences.
 	Absences []*Absence `protobuf:"bytes,16,rep,name=absences,proto3" json:"absences,omitempty"`
+	// stop_causes has the other nodes that have announced a fatal error, and have not started since.
+	StopCauses map[uint64]StopCause `protobuf:"bytes,170,rep,name=stop_causes,json=stopCauses,proto3" json:"stop_causes,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value,enum=flotilla.v1.StopCause"`
 	// Only nodes with a replica of the config group report maintenances.
 	Maintenances *Maintenances `protobuf:"bytes,140,opt,name=maintenances,proto3" json:"maintenances,omitempty"`
 	// disk_free and disk_total are in bytes, and describe the disk of the data directory. A total of 0 means unknown.
@@ -3020,6 +3087,13 @@ func (x *NodeReport) GetTxnWaits() []*TxnWait {
 func (x *NodeReport) GetAbsences() []*Absence {
 	if x != nil {
 		return x.Absences
+	}
+	return nil
+}
+
+func (x *NodeReport) GetStopCauses() map[uint64]StopCause {
+	if x != nil {
+		return x.StopCauses
 	}
 	return nil
 }
@@ -8119,7 +8193,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x05count\x18\x04 \x01(\x04R\x05count\x12\x12\n" +
 	"\x04keys\x18\x05 \x01(\x04R\x04keys\x12\x1d\n" +
 	"\n" +
-	"longest_ms\x18\x06 \x01(\x03R\tlongestMs\"\xf9\x04\n" +
+	"longest_ms\x18\x06 \x01(\x03R\tlongestMs\"\xb0\x05\n" +
 	"\n" +
 	"NodeStatus\x12%\n" +
 	"\x04node\x18\x01 \x01(\v2\x11.flotilla.v1.NodeR\x04node\x12\x18\n" +
@@ -8144,7 +8218,9 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06vitals\x18\x14 \x01(\v2\x13.flotilla.v1.VitalsR\x06vitals\x12\x1b\n" +
 	"\tnot_ready\x18\x15 \x03(\tR\bnotReady\x12!\n" +
 	"\fdisk_reserve\x18\x16 \x01(\x04R\vdiskReserve\x12'\n" +
-	"\x05waits\x18\x17 \x03(\v2\x11.flotilla.v1.WaitR\x05waits\"\xa9\x03\n" +
+	"\x05waits\x18\x17 \x03(\v2\x11.flotilla.v1.WaitR\x05waits\x125\n" +
+	"\n" +
+	"stop_cause\x18\x18 \x01(\x0e2\x16.flotilla.v1.StopCauseR\tstopCause\"\xa9\x03\n" +
 	"\vGroupStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1f\n" +
 	"\vleader_node\x18\x02 \x01(\x04R\n" +
@@ -8207,7 +8283,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"idle_goals\x18\x11 \x01(\v2\x16.flotilla.v1.IdleGoalsR\tidleGoalsB\x0f\n" +
 	"\r_groups_afterB\x11\n" +
-	"\x0f_campaigns_last\"\xeb\x0f\n" +
+	"\x0f_campaigns_last\"\x8d\x11\n" +
 	"\n" +
 	"NodeReport\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x120\n" +
@@ -8228,7 +8304,9 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\bprotocol\x18\r \x01(\rR\bprotocol\x12\x14\n" +
 	"\x05level\x18\x0e \x01(\rR\x05level\x121\n" +
 	"\ttxn_waits\x18\x0f \x03(\v2\x14.flotilla.v1.TxnWaitR\btxnWaits\x120\n" +
-	"\babsences\x18\x10 \x03(\v2\x14.flotilla.v1.AbsenceR\babsences\x12>\n" +
+	"\babsences\x18\x10 \x03(\v2\x14.flotilla.v1.AbsenceR\babsences\x12I\n" +
+	"\vstop_causes\x18\xaa\x01 \x03(\v2'.flotilla.v1.NodeReport.StopCausesEntryR\n" +
+	"stopCauses\x12>\n" +
 	"\fmaintenances\x18\x8c\x01 \x01(\v2\x19.flotilla.v1.MaintenancesR\fmaintenances\x12\x1b\n" +
 	"\tdisk_free\x18\x11 \x01(\x04R\bdiskFree\x12\x1d\n" +
 	"\n" +
@@ -8264,7 +8342,10 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x05waits\x18x \x03(\v2\x11.flotilla.v1.WaitR\x05waits\x12?\n" +
 	"\x10planner_concerns\x18y \x03(\v2\x14.flotilla.v1.ConcernR\x0fplannerConcerns\x122\n" +
 	"\vlost_shards\x18z \x03(\v2\x11.flotilla.v1.WaitR\n" +
-	"lostShards\"j\n" +
+	"lostShards\x1aU\n" +
+	"\x0fStopCausesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x12,\n" +
+	"\x05value\x18\x02 \x01(\x0e2\x16.flotilla.v1.StopCauseR\x05value:\x028\x01\"j\n" +
 	"\vNodeFailure\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x15\n" +
 	"\x06age_ms\x18\x02 \x01(\x03R\x05ageMs\x12\x14\n" +
@@ -8662,7 +8743,12 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\aKeyHash\x12\n" +
 	"\n" +
 	"\x06XXHASH\x10\x00\x12\t\n" +
-	"\x05SLOTS\x10\x012\xd0\b\n" +
+	"\x05SLOTS\x10\x01*q\n" +
+	"\tStopCause\x12\x1a\n" +
+	"\x16STOP_CAUSE_UNSPECIFIED\x10\x00\x12\x17\n" +
+	"\x13STOP_CAUSE_DIVERGED\x10\x01\x12\x13\n" +
+	"\x0fSTOP_CAUSE_DISK\x10\x02\x12\x1a\n" +
+	"\x16STOP_CAUSE_OLD_RELEASE\x10\x032\xd0\b\n" +
 	"\aCluster\x12;\n" +
 	"\x04Init\x12\x18.flotilla.v1.InitRequest\x1a\x19.flotilla.v1.InitResponse\x12G\n" +
 	"\bRegister\x12\x1c.flotilla.v1.RegisterRequest\x1a\x1d.flotilla.v1.RegisterResponse\x12;\n" +
@@ -8696,251 +8782,256 @@ func file_flotilla_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_flotilla_v1_cluster_proto_rawDescData
 }
 
-var file_flotilla_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_flotilla_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 88)
+var file_flotilla_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_flotilla_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 89)
 var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(KeyHash)(0),                  // 0: flotilla.v1.KeyHash
-	(*InitRequest)(nil),           // 1: flotilla.v1.InitRequest
-	(*InitResponse)(nil),          // 2: flotilla.v1.InitResponse
-	(*InitRefusal)(nil),           // 3: flotilla.v1.InitRefusal
-	(*JoinObstacle)(nil),          // 4: flotilla.v1.JoinObstacle
-	(*RegisterRequest)(nil),       // 5: flotilla.v1.RegisterRequest
-	(*RegisterResponse)(nil),      // 6: flotilla.v1.RegisterResponse
-	(*GetMapRequest)(nil),         // 7: flotilla.v1.GetMapRequest
-	(*WatchMapRequest)(nil),       // 8: flotilla.v1.WatchMapRequest
-	(*ShardMap)(nil),              // 9: flotilla.v1.ShardMap
-	(*MapChange)(nil),             // 10: flotilla.v1.MapChange
-	(*Users)(nil),                 // 11: flotilla.v1.Users
-	(*NodeCertificate)(nil),       // 12: flotilla.v1.NodeCertificate
-	(*User)(nil),                  // 13: flotilla.v1.User
-	(*Assignment)(nil),            // 14: flotilla.v1.Assignment
-	(*Group)(nil),                 // 15: flotilla.v1.Group
-	(*GroupMember)(nil),           // 16: flotilla.v1.GroupMember
-	(*Node)(nil),                  // 17: flotilla.v1.Node
-	(*GetStatusRequest)(nil),      // 18: flotilla.v1.GetStatusRequest
-	(*ClusterStatus)(nil),         // 19: flotilla.v1.ClusterStatus
-	(*TxnWait)(nil),               // 20: flotilla.v1.TxnWait
-	(*NodeStatus)(nil),            // 21: flotilla.v1.NodeStatus
-	(*GroupStatus)(nil),           // 22: flotilla.v1.GroupStatus
-	(*GroupSize)(nil),             // 23: flotilla.v1.GroupSize
-	(*EtcdSize)(nil),              // 24: flotilla.v1.EtcdSize
-	(*ShardSize)(nil),             // 25: flotilla.v1.ShardSize
-	(*ReplicaStatus)(nil),         // 26: flotilla.v1.ReplicaStatus
-	(*ShardStatus)(nil),           // 27: flotilla.v1.ShardStatus
-	(*GetNodeReportRequest)(nil),  // 28: flotilla.v1.GetNodeReportRequest
-	(*NodeReport)(nil),            // 29: flotilla.v1.NodeReport
-	(*NodeFailure)(nil),           // 30: flotilla.v1.NodeFailure
-	(*KeyCounts)(nil),             // 31: flotilla.v1.KeyCounts
-	(*GroupKeys)(nil),             // 32: flotilla.v1.GroupKeys
-	(*SnapshotProgress)(nil),      // 33: flotilla.v1.SnapshotProgress
-	(*Absence)(nil),               // 34: flotilla.v1.Absence
-	(*Requests)(nil),              // 35: flotilla.v1.Requests
-	(*SlowRequest)(nil),           // 36: flotilla.v1.SlowRequest
-	(*GroupLoad)(nil),             // 37: flotilla.v1.GroupLoad
-	(*ShardLoad)(nil),             // 38: flotilla.v1.ShardLoad
-	(*HotKey)(nil),                // 39: flotilla.v1.HotKey
-	(*GetConfigRequest)(nil),      // 40: flotilla.v1.GetConfigRequest
-	(*Config)(nil),                // 41: flotilla.v1.Config
-	(*ListEventsRequest)(nil),     // 42: flotilla.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),    // 43: flotilla.v1.ListEventsResponse
-	(*Event)(nil),                 // 44: flotilla.v1.Event
-	(*ClearedRange)(nil),          // 45: flotilla.v1.ClearedRange
-	(*RecordClearsRequest)(nil),   // 46: flotilla.v1.RecordClearsRequest
-	(*RecordClearsResponse)(nil),  // 47: flotilla.v1.RecordClearsResponse
-	(*ClearRecord)(nil),           // 48: flotilla.v1.ClearRecord
-	(*ExecuteRequest)(nil),        // 49: flotilla.v1.ExecuteRequest
-	(*Settle)(nil),                // 50: flotilla.v1.Settle
-	(*Recover)(nil),               // 51: flotilla.v1.Recover
-	(*ImportShard)(nil),           // 52: flotilla.v1.ImportShard
-	(*MoveReport)(nil),            // 53: flotilla.v1.MoveReport
-	(*TransferLeader)(nil),        // 54: flotilla.v1.TransferLeader
-	(*ChangeMembership)(nil),      // 55: flotilla.v1.ChangeMembership
-	(*Birth)(nil),                 // 56: flotilla.v1.Birth
-	(*ExecuteResponse)(nil),       // 57: flotilla.v1.ExecuteResponse
-	(*ReplicaStateRequest)(nil),   // 58: flotilla.v1.ReplicaStateRequest
-	(*ReplicaStateResponse)(nil),  // 59: flotilla.v1.ReplicaStateResponse
-	(*MoveShardRequest)(nil),      // 60: flotilla.v1.MoveShardRequest
-	(*MoveShardResponse)(nil),     // 61: flotilla.v1.MoveShardResponse
-	(*CancelMoveRequest)(nil),     // 62: flotilla.v1.CancelMoveRequest
-	(*CancelMoveResponse)(nil),    // 63: flotilla.v1.CancelMoveResponse
-	(*ListMovesRequest)(nil),      // 64: flotilla.v1.ListMovesRequest
-	(*ListMovesResponse)(nil),     // 65: flotilla.v1.ListMovesResponse
-	(*Move)(nil),                  // 66: flotilla.v1.Move
-	(*ChangeClusterRequest)(nil),  // 67: flotilla.v1.ChangeClusterRequest
-	(*RecoverGroup)(nil),          // 68: flotilla.v1.RecoverGroup
-	(*ChangeClusterResponse)(nil), // 69: flotilla.v1.ChangeClusterResponse
-	(*MoveShards)(nil),            // 70: flotilla.v1.MoveShards
-	(*DrainNodes)(nil),            // 71: flotilla.v1.DrainNodes
-	(*MaintainNode)(nil),          // 72: flotilla.v1.MaintainNode
-	(*Maintenances)(nil),          // 73: flotilla.v1.Maintenances
-	(*MoveReplica)(nil),           // 74: flotilla.v1.MoveReplica
-	(*Pins)(nil),                  // 75: flotilla.v1.Pins
-	(*RemakeShards)(nil),          // 76: flotilla.v1.RemakeShards
-	(*RemakePlan)(nil),            // 77: flotilla.v1.RemakePlan
-	(*Recovery)(nil),              // 78: flotilla.v1.Recovery
-	(*LocalReplica)(nil),          // 79: flotilla.v1.LocalReplica
-	(*Foresight)(nil),             // 80: flotilla.v1.Foresight
-	(*NodeChange)(nil),            // 81: flotilla.v1.NodeChange
-	(*ShardChange)(nil),           // 82: flotilla.v1.ShardChange
-	(*ReplicaChange)(nil),         // 83: flotilla.v1.ReplicaChange
-	(*LeaderChange)(nil),          // 84: flotilla.v1.LeaderChange
-	(*ExplainRequest)(nil),        // 85: flotilla.v1.ExplainRequest
-	(*Explanation)(nil),           // 86: flotilla.v1.Explanation
-	(*Candidate)(nil),             // 87: flotilla.v1.Candidate
-	nil,                           // 88: flotilla.v1.Maintenances.UntilMsEntry
-	(*CopyHolds)(nil),             // 89: flotilla.v1.CopyHolds
-	(*Verification)(nil),          // 90: flotilla.v1.Verification
-	(*HealthFacts)(nil),           // 91: flotilla.v1.HealthFacts
-	(*CopyProgress)(nil),          // 92: flotilla.v1.CopyProgress
-	(*Wait)(nil),                  // 93: flotilla.v1.Wait
-	(*Vitals)(nil),                // 94: flotilla.v1.Vitals
-	(*Closure)(nil),               // 95: flotilla.v1.Closure
-	(*IdleGoals)(nil),             // 96: flotilla.v1.IdleGoals
-	(*NodeChecks)(nil),            // 97: flotilla.v1.NodeChecks
-	(*RecordedChecks)(nil),        // 98: flotilla.v1.RecordedChecks
-	(*Concern)(nil),               // 99: flotilla.v1.Concern
-	(*Links)(nil),                 // 100: flotilla.v1.Links
-	(*Oversight)(nil),             // 101: flotilla.v1.Oversight
+	(StopCause)(0),                // 1: flotilla.v1.StopCause
+	(*InitRequest)(nil),           // 2: flotilla.v1.InitRequest
+	(*InitResponse)(nil),          // 3: flotilla.v1.InitResponse
+	(*InitRefusal)(nil),           // 4: flotilla.v1.InitRefusal
+	(*JoinObstacle)(nil),          // 5: flotilla.v1.JoinObstacle
+	(*RegisterRequest)(nil),       // 6: flotilla.v1.RegisterRequest
+	(*RegisterResponse)(nil),      // 7: flotilla.v1.RegisterResponse
+	(*GetMapRequest)(nil),         // 8: flotilla.v1.GetMapRequest
+	(*WatchMapRequest)(nil),       // 9: flotilla.v1.WatchMapRequest
+	(*ShardMap)(nil),              // 10: flotilla.v1.ShardMap
+	(*MapChange)(nil),             // 11: flotilla.v1.MapChange
+	(*Users)(nil),                 // 12: flotilla.v1.Users
+	(*NodeCertificate)(nil),       // 13: flotilla.v1.NodeCertificate
+	(*User)(nil),                  // 14: flotilla.v1.User
+	(*Assignment)(nil),            // 15: flotilla.v1.Assignment
+	(*Group)(nil),                 // 16: flotilla.v1.Group
+	(*GroupMember)(nil),           // 17: flotilla.v1.GroupMember
+	(*Node)(nil),                  // 18: flotilla.v1.Node
+	(*GetStatusRequest)(nil),      // 19: flotilla.v1.GetStatusRequest
+	(*ClusterStatus)(nil),         // 20: flotilla.v1.ClusterStatus
+	(*TxnWait)(nil),               // 21: flotilla.v1.TxnWait
+	(*NodeStatus)(nil),            // 22: flotilla.v1.NodeStatus
+	(*GroupStatus)(nil),           // 23: flotilla.v1.GroupStatus
+	(*GroupSize)(nil),             // 24: flotilla.v1.GroupSize
+	(*EtcdSize)(nil),              // 25: flotilla.v1.EtcdSize
+	(*ShardSize)(nil),             // 26: flotilla.v1.ShardSize
+	(*ReplicaStatus)(nil),         // 27: flotilla.v1.ReplicaStatus
+	(*ShardStatus)(nil),           // 28: flotilla.v1.ShardStatus
+	(*GetNodeReportRequest)(nil),  // 29: flotilla.v1.GetNodeReportRequest
+	(*NodeReport)(nil),            // 30: flotilla.v1.NodeReport
+	(*NodeFailure)(nil),           // 31: flotilla.v1.NodeFailure
+	(*KeyCounts)(nil),             // 32: flotilla.v1.KeyCounts
+	(*GroupKeys)(nil),             // 33: flotilla.v1.GroupKeys
+	(*SnapshotProgress)(nil),      // 34: flotilla.v1.SnapshotProgress
+	(*Absence)(nil),               // 35: flotilla.v1.Absence
+	(*Requests)(nil),              // 36: flotilla.v1.Requests
+	(*SlowRequest)(nil),           // 37: flotilla.v1.SlowRequest
+	(*GroupLoad)(nil),             // 38: flotilla.v1.GroupLoad
+	(*ShardLoad)(nil),             // 39: flotilla.v1.ShardLoad
+	(*HotKey)(nil),                // 40: flotilla.v1.HotKey
+	(*GetConfigRequest)(nil),      // 41: flotilla.v1.GetConfigRequest
+	(*Config)(nil),                // 42: flotilla.v1.Config
+	(*ListEventsRequest)(nil),     // 43: flotilla.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),    // 44: flotilla.v1.ListEventsResponse
+	(*Event)(nil),                 // 45: flotilla.v1.Event
+	(*ClearedRange)(nil),          // 46: flotilla.v1.ClearedRange
+	(*RecordClearsRequest)(nil),   // 47: flotilla.v1.RecordClearsRequest
+	(*RecordClearsResponse)(nil),  // 48: flotilla.v1.RecordClearsResponse
+	(*ClearRecord)(nil),           // 49: flotilla.v1.ClearRecord
+	(*ExecuteRequest)(nil),        // 50: flotilla.v1.ExecuteRequest
+	(*Settle)(nil),                // 51: flotilla.v1.Settle
+	(*Recover)(nil),               // 52: flotilla.v1.Recover
+	(*ImportShard)(nil),           // 53: flotilla.v1.ImportShard
+	(*MoveReport)(nil),            // 54: flotilla.v1.MoveReport
+	(*TransferLeader)(nil),        // 55: flotilla.v1.TransferLeader
+	(*ChangeMembership)(nil),      // 56: flotilla.v1.ChangeMembership
+	(*Birth)(nil),                 // 57: flotilla.v1.Birth
+	(*ExecuteResponse)(nil),       // 58: flotilla.v1.ExecuteResponse
+	(*ReplicaStateRequest)(nil),   // 59: flotilla.v1.ReplicaStateRequest
+	(*ReplicaStateResponse)(nil),  // 60: flotilla.v1.ReplicaStateResponse
+	(*MoveShardRequest)(nil),      // 61: flotilla.v1.MoveShardRequest
+	(*MoveShardResponse)(nil),     // 62: flotilla.v1.MoveShardResponse
+	(*CancelMoveRequest)(nil),     // 63: flotilla.v1.CancelMoveRequest
+	(*CancelMoveResponse)(nil),    // 64: flotilla.v1.CancelMoveResponse
+	(*ListMovesRequest)(nil),      // 65: flotilla.v1.ListMovesRequest
+	(*ListMovesResponse)(nil),     // 66: flotilla.v1.ListMovesResponse
+	(*Move)(nil),                  // 67: flotilla.v1.Move
+	(*ChangeClusterRequest)(nil),  // 68: flotilla.v1.ChangeClusterRequest
+	(*RecoverGroup)(nil),          // 69: flotilla.v1.RecoverGroup
+	(*ChangeClusterResponse)(nil), // 70: flotilla.v1.ChangeClusterResponse
+	(*MoveShards)(nil),            // 71: flotilla.v1.MoveShards
+	(*DrainNodes)(nil),            // 72: flotilla.v1.DrainNodes
+	(*MaintainNode)(nil),          // 73: flotilla.v1.MaintainNode
+	(*Maintenances)(nil),          // 74: flotilla.v1.Maintenances
+	(*MoveReplica)(nil),           // 75: flotilla.v1.MoveReplica
+	(*Pins)(nil),                  // 76: flotilla.v1.Pins
+	(*RemakeShards)(nil),          // 77: flotilla.v1.RemakeShards
+	(*RemakePlan)(nil),            // 78: flotilla.v1.RemakePlan
+	(*Recovery)(nil),              // 79: flotilla.v1.Recovery
+	(*LocalReplica)(nil),          // 80: flotilla.v1.LocalReplica
+	(*Foresight)(nil),             // 81: flotilla.v1.Foresight
+	(*NodeChange)(nil),            // 82: flotilla.v1.NodeChange
+	(*ShardChange)(nil),           // 83: flotilla.v1.ShardChange
+	(*ReplicaChange)(nil),         // 84: flotilla.v1.ReplicaChange
+	(*LeaderChange)(nil),          // 85: flotilla.v1.LeaderChange
+	(*ExplainRequest)(nil),        // 86: flotilla.v1.ExplainRequest
+	(*Explanation)(nil),           // 87: flotilla.v1.Explanation
+	(*Candidate)(nil),             // 88: flotilla.v1.Candidate
+	nil,                           // 89: flotilla.v1.NodeReport.StopCausesEntry
+	nil,                           // 90: flotilla.v1.Maintenances.UntilMsEntry
+	(*CopyHolds)(nil),             // 91: flotilla.v1.CopyHolds
+	(*Verification)(nil),          // 92: flotilla.v1.Verification
+	(*HealthFacts)(nil),           // 93: flotilla.v1.HealthFacts
+	(*CopyProgress)(nil),          // 94: flotilla.v1.CopyProgress
+	(*Wait)(nil),                  // 95: flotilla.v1.Wait
+	(*Vitals)(nil),                // 96: flotilla.v1.Vitals
+	(*Closure)(nil),               // 97: flotilla.v1.Closure
+	(*IdleGoals)(nil),             // 98: flotilla.v1.IdleGoals
+	(*NodeChecks)(nil),            // 99: flotilla.v1.NodeChecks
+	(*RecordedChecks)(nil),        // 100: flotilla.v1.RecordedChecks
+	(*Concern)(nil),               // 101: flotilla.v1.Concern
+	(*Links)(nil),                 // 102: flotilla.v1.Links
+	(*Oversight)(nil),             // 103: flotilla.v1.Oversight
 }
 var file_flotilla_v1_cluster_proto_depIdxs = []int32{
-	11,  // 0: flotilla.v1.RegisterRequest.users_before_recovery:type_name -> flotilla.v1.Users
-	9,   // 1: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
-	14,  // 2: flotilla.v1.ShardMap.shards:type_name -> flotilla.v1.Assignment
-	15,  // 3: flotilla.v1.ShardMap.groups:type_name -> flotilla.v1.Group
-	17,  // 4: flotilla.v1.ShardMap.nodes:type_name -> flotilla.v1.Node
-	11,  // 5: flotilla.v1.ShardMap.users:type_name -> flotilla.v1.Users
-	10,  // 6: flotilla.v1.ShardMap.change:type_name -> flotilla.v1.MapChange
+	12,  // 0: flotilla.v1.RegisterRequest.users_before_recovery:type_name -> flotilla.v1.Users
+	10,  // 1: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
+	15,  // 2: flotilla.v1.ShardMap.shards:type_name -> flotilla.v1.Assignment
+	16,  // 3: flotilla.v1.ShardMap.groups:type_name -> flotilla.v1.Group
+	18,  // 4: flotilla.v1.ShardMap.nodes:type_name -> flotilla.v1.Node
+	12,  // 5: flotilla.v1.ShardMap.users:type_name -> flotilla.v1.Users
+	11,  // 6: flotilla.v1.ShardMap.change:type_name -> flotilla.v1.MapChange
 	0,   // 7: flotilla.v1.ShardMap.hash:type_name -> flotilla.v1.KeyHash
-	89,  // 8: flotilla.v1.ShardMap.holds:type_name -> flotilla.v1.CopyHolds
-	13,  // 9: flotilla.v1.Users.users:type_name -> flotilla.v1.User
-	12,  // 10: flotilla.v1.Users.node_certificates:type_name -> flotilla.v1.NodeCertificate
-	16,  // 11: flotilla.v1.Group.members:type_name -> flotilla.v1.GroupMember
-	21,  // 12: flotilla.v1.ClusterStatus.nodes:type_name -> flotilla.v1.NodeStatus
-	22,  // 13: flotilla.v1.ClusterStatus.groups:type_name -> flotilla.v1.GroupStatus
-	27,  // 14: flotilla.v1.ClusterStatus.shards:type_name -> flotilla.v1.ShardStatus
-	66,  // 15: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
-	37,  // 16: flotilla.v1.ClusterStatus.loads:type_name -> flotilla.v1.GroupLoad
-	20,  // 17: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
-	35,  // 18: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
-	36,  // 19: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
-	90,  // 20: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
-	91,  // 21: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
-	92,  // 22: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
+	91,  // 8: flotilla.v1.ShardMap.holds:type_name -> flotilla.v1.CopyHolds
+	14,  // 9: flotilla.v1.Users.users:type_name -> flotilla.v1.User
+	13,  // 10: flotilla.v1.Users.node_certificates:type_name -> flotilla.v1.NodeCertificate
+	17,  // 11: flotilla.v1.Group.members:type_name -> flotilla.v1.GroupMember
+	22,  // 12: flotilla.v1.ClusterStatus.nodes:type_name -> flotilla.v1.NodeStatus
+	23,  // 13: flotilla.v1.ClusterStatus.groups:type_name -> flotilla.v1.GroupStatus
+	28,  // 14: flotilla.v1.ClusterStatus.shards:type_name -> flotilla.v1.ShardStatus
+	67,  // 15: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
+	38,  // 16: flotilla.v1.ClusterStatus.loads:type_name -> flotilla.v1.GroupLoad
+	21,  // 17: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
+	36,  // 18: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
+	37,  // 19: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
+	92,  // 20: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
+	93,  // 21: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
+	94,  // 22: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
 	0,   // 23: flotilla.v1.ClusterStatus.hash:type_name -> flotilla.v1.KeyHash
-	89,  // 24: flotilla.v1.ClusterStatus.holds:type_name -> flotilla.v1.CopyHolds
-	93,  // 25: flotilla.v1.ClusterStatus.waits:type_name -> flotilla.v1.Wait
-	17,  // 26: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
-	94,  // 27: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
-	93,  // 28: flotilla.v1.NodeStatus.waits:type_name -> flotilla.v1.Wait
-	26,  // 29: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
-	23,  // 30: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
-	95,  // 31: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
-	26,  // 32: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
-	25,  // 33: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
-	24,  // 34: flotilla.v1.GroupSize.fullest_etcds:type_name -> flotilla.v1.EtcdSize
-	96,  // 35: flotilla.v1.GetNodeReportRequest.idle_goals:type_name -> flotilla.v1.IdleGoals
-	22,  // 36: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
-	27,  // 37: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
-	53,  // 38: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
-	37,  // 39: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
-	37,  // 40: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
-	79,  // 41: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
-	20,  // 42: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
-	34,  // 43: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
-	73,  // 44: flotilla.v1.NodeReport.maintenances:type_name -> flotilla.v1.Maintenances
-	35,  // 45: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
-	36,  // 46: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
-	33,  // 47: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
-	30,  // 48: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
-	31,  // 49: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
-	97,  // 50: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
-	98,  // 51: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
-	99,  // 52: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
-	94,  // 53: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
-	100, // 54: flotilla.v1.NodeReport.links:type_name -> flotilla.v1.Links
-	101, // 55: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
-	92,  // 56: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
-	93,  // 57: flotilla.v1.NodeReport.waits:type_name -> flotilla.v1.Wait
-	99,  // 58: flotilla.v1.NodeReport.planner_concerns:type_name -> flotilla.v1.Concern
-	93,  // 59: flotilla.v1.NodeReport.lost_shards:type_name -> flotilla.v1.Wait
-	32,  // 60: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
-	38,  // 61: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
-	39,  // 62: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
-	15,  // 63: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
-	75,  // 64: flotilla.v1.Config.pins:type_name -> flotilla.v1.Pins
-	44,  // 65: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
-	45,  // 66: flotilla.v1.Event.cleared:type_name -> flotilla.v1.ClearedRange
-	48,  // 67: flotilla.v1.RecordClearsRequest.clears:type_name -> flotilla.v1.ClearRecord
-	45,  // 68: flotilla.v1.ClearRecord.range:type_name -> flotilla.v1.ClearedRange
-	54,  // 69: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
-	55,  // 70: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
-	56,  // 71: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
-	52,  // 72: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
-	51,  // 73: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
-	50,  // 74: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
-	16,  // 75: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
-	53,  // 76: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
-	27,  // 77: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
-	66,  // 78: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
-	68,  // 79: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
-	60,  // 80: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
-	76,  // 81: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
-	70,  // 82: flotilla.v1.ChangeClusterRequest.move_shards:type_name -> flotilla.v1.MoveShards
-	71,  // 83: flotilla.v1.ChangeClusterRequest.drain_nodes:type_name -> flotilla.v1.DrainNodes
-	74,  // 84: flotilla.v1.ChangeClusterRequest.move_replica:type_name -> flotilla.v1.MoveReplica
-	72,  // 85: flotilla.v1.ChangeClusterRequest.maintain_node:type_name -> flotilla.v1.MaintainNode
-	80,  // 86: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
-	78,  // 87: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
-	77,  // 88: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
-	60,  // 89: flotilla.v1.MoveShards.shards:type_name -> flotilla.v1.MoveShardRequest
-	88,  // 90: flotilla.v1.Maintenances.until_ms:type_name -> flotilla.v1.Maintenances.UntilMsEntry
-	74,  // 91: flotilla.v1.Pins.moving:type_name -> flotilla.v1.MoveReplica
-	74,  // 92: flotilla.v1.Pins.placed:type_name -> flotilla.v1.MoveReplica
-	79,  // 93: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
-	82,  // 94: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
-	83,  // 95: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
-	84,  // 96: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
-	81,  // 97: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
-	87,  // 98: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
-	44,  // 99: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
-	86,  // 100: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
-	1,   // 101: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
-	5,   // 102: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
-	7,   // 103: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
-	8,   // 104: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
-	18,  // 105: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
-	28,  // 106: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
-	40,  // 107: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
-	42,  // 108: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
-	49,  // 109: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
-	58,  // 110: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
-	60,  // 111: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
-	62,  // 112: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
-	64,  // 113: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
-	67,  // 114: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
-	85,  // 115: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
-	46,  // 116: flotilla.v1.Clears.RecordClears:input_type -> flotilla.v1.RecordClearsRequest
-	2,   // 117: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
-	6,   // 118: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
-	9,   // 119: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
-	9,   // 120: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
-	19,  // 121: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
-	29,  // 122: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
-	41,  // 123: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
-	43,  // 124: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
-	57,  // 125: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
-	59,  // 126: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
-	61,  // 127: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
-	63,  // 128: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
-	65,  // 129: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
-	69,  // 130: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
-	86,  // 131: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
-	47,  // 132: flotilla.v1.Clears.RecordClears:output_type -> flotilla.v1.RecordClearsResponse
-	117, // [117:133] is the sub-list for method output_type
-	101, // [101:117] is the sub-list for method input_type
-	101, // [101:101] is the sub-list for extension type_name
-	101, // [101:101] is the sub-list for extension extendee
-	0,   // [0:101] is the sub-list for field type_name
+	91,  // 24: flotilla.v1.ClusterStatus.holds:type_name -> flotilla.v1.CopyHolds
+	95,  // 25: flotilla.v1.ClusterStatus.waits:type_name -> flotilla.v1.Wait
+	18,  // 26: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
+	96,  // 27: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
+	95,  // 28: flotilla.v1.NodeStatus.waits:type_name -> flotilla.v1.Wait
+	1,   // 29: flotilla.v1.NodeStatus.stop_cause:type_name -> flotilla.v1.StopCause
+	27,  // 30: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
+	24,  // 31: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
+	97,  // 32: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
+	27,  // 33: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
+	26,  // 34: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
+	25,  // 35: flotilla.v1.GroupSize.fullest_etcds:type_name -> flotilla.v1.EtcdSize
+	98,  // 36: flotilla.v1.GetNodeReportRequest.idle_goals:type_name -> flotilla.v1.IdleGoals
+	23,  // 37: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
+	28,  // 38: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
+	54,  // 39: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
+	38,  // 40: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
+	38,  // 41: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
+	80,  // 42: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
+	21,  // 43: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
+	35,  // 44: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
+	89,  // 45: flotilla.v1.NodeReport.stop_causes:type_name -> flotilla.v1.NodeReport.StopCausesEntry
+	74,  // 46: flotilla.v1.NodeReport.maintenances:type_name -> flotilla.v1.Maintenances
+	36,  // 47: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
+	37,  // 48: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
+	34,  // 49: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
+	31,  // 50: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
+	32,  // 51: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
+	99,  // 52: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
+	100, // 53: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
+	101, // 54: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
+	96,  // 55: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
+	102, // 56: flotilla.v1.NodeReport.links:type_name -> flotilla.v1.Links
+	103, // 57: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
+	94,  // 58: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
+	95,  // 59: flotilla.v1.NodeReport.waits:type_name -> flotilla.v1.Wait
+	101, // 60: flotilla.v1.NodeReport.planner_concerns:type_name -> flotilla.v1.Concern
+	95,  // 61: flotilla.v1.NodeReport.lost_shards:type_name -> flotilla.v1.Wait
+	33,  // 62: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
+	39,  // 63: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
+	40,  // 64: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
+	16,  // 65: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
+	76,  // 66: flotilla.v1.Config.pins:type_name -> flotilla.v1.Pins
+	45,  // 67: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
+	46,  // 68: flotilla.v1.Event.cleared:type_name -> flotilla.v1.ClearedRange
+	49,  // 69: flotilla.v1.RecordClearsRequest.clears:type_name -> flotilla.v1.ClearRecord
+	46,  // 70: flotilla.v1.ClearRecord.range:type_name -> flotilla.v1.ClearedRange
+	55,  // 71: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
+	56,  // 72: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
+	57,  // 73: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
+	53,  // 74: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
+	52,  // 75: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
+	51,  // 76: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
+	17,  // 77: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
+	54,  // 78: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
+	28,  // 79: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
+	67,  // 80: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
+	69,  // 81: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
+	61,  // 82: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
+	77,  // 83: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
+	71,  // 84: flotilla.v1.ChangeClusterRequest.move_shards:type_name -> flotilla.v1.MoveShards
+	72,  // 85: flotilla.v1.ChangeClusterRequest.drain_nodes:type_name -> flotilla.v1.DrainNodes
+	75,  // 86: flotilla.v1.ChangeClusterRequest.move_replica:type_name -> flotilla.v1.MoveReplica
+	73,  // 87: flotilla.v1.ChangeClusterRequest.maintain_node:type_name -> flotilla.v1.MaintainNode
+	81,  // 88: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
+	79,  // 89: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
+	78,  // 90: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
+	61,  // 91: flotilla.v1.MoveShards.shards:type_name -> flotilla.v1.MoveShardRequest
+	90,  // 92: flotilla.v1.Maintenances.until_ms:type_name -> flotilla.v1.Maintenances.UntilMsEntry
+	75,  // 93: flotilla.v1.Pins.moving:type_name -> flotilla.v1.MoveReplica
+	75,  // 94: flotilla.v1.Pins.placed:type_name -> flotilla.v1.MoveReplica
+	80,  // 95: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
+	83,  // 96: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
+	84,  // 97: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
+	85,  // 98: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
+	82,  // 99: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
+	88,  // 100: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
+	45,  // 101: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
+	87,  // 102: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
+	1,   // 103: flotilla.v1.NodeReport.StopCausesEntry.value:type_name -> flotilla.v1.StopCause
+	2,   // 104: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
+	6,   // 105: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
+	8,   // 106: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
+	9,   // 107: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
+	19,  // 108: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
+	29,  // 109: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
+	41,  // 110: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
+	43,  // 111: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
+	50,  // 112: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
+	59,  // 113: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
+	61,  // 114: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
+	63,  // 115: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
+	65,  // 116: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
+	68,  // 117: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
+	86,  // 118: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
+	47,  // 119: flotilla.v1.Clears.RecordClears:input_type -> flotilla.v1.RecordClearsRequest
+	3,   // 120: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
+	7,   // 121: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
+	10,  // 122: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
+	10,  // 123: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
+	20,  // 124: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
+	30,  // 125: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
+	42,  // 126: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
+	44,  // 127: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
+	58,  // 128: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
+	60,  // 129: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
+	62,  // 130: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
+	64,  // 131: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
+	66,  // 132: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
+	70,  // 133: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
+	87,  // 134: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
+	48,  // 135: flotilla.v1.Clears.RecordClears:output_type -> flotilla.v1.RecordClearsResponse
+	120, // [120:136] is the sub-list for method output_type
+	104, // [104:120] is the sub-list for method input_type
+	104, // [104:104] is the sub-list for extension type_name
+	104, // [104:104] is the sub-list for extension extendee
+	0,   // [0:104] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_cluster_proto_init() }
@@ -8993,8 +9084,8 @@ func file_flotilla_v1_cluster_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_cluster_proto_rawDesc), len(file_flotilla_v1_cluster_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   88,
+			NumEnums:      2,
+			NumMessages:   89,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

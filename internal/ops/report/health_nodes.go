@@ -58,6 +58,7 @@ func (j *judge) checkNodesDown() {
 			if end := MaintenanceEnd(n); end != "" {
 				c.Text += ", and in maintenance until " + end
 			}
+			c.Text += stopCauseText(n.StopCause)
 			c.Command = "flotilla explain node " + nameOrID(n.Node)
 		case n.DownSinceMs == 0 || j.now.Sub(time.UnixMilli(n.DownSinceMs)) < gracePeriod:
 			continue
@@ -67,6 +68,19 @@ func (j *judge) checkNodesDown() {
 		}
 		c.Node = id
 	}
+}
+
+// stopCauseText returns a sentence to append, which says why a node has stopped by itself. It returns "" if that is unknown.
+func stopCauseText(cause flotillav1.StopCause) string {
+	switch cause {
+	case flotillav1.StopCause_STOP_CAUSE_DIVERGED:
+		return ". It has stopped because it has another history than its leader: keep its data directory, and follow docs/runbooks/diverged.md"
+	case flotillav1.StopCause_STOP_CAUSE_DISK:
+		return ". It has stopped because of a disk error: see its log, and docs/runbooks/troubleshooting.md"
+	case flotillav1.StopCause_STOP_CAUSE_OLD_RELEASE:
+		return ". It has stopped because its data needs a newer release: upgrade it"
+	}
+	return ""
 }
 
 // nameOrID returns a node's name for use in a command, or its ID if a shell might interpret the name.

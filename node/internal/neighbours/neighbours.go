@@ -4,6 +4,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/gossip"
 	"github.com/flotilla-kv/flotilla/node/internal/connpool"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -119,6 +120,15 @@ func (g *Neighbours) ListedMembers(m *shardmap.Map) []gossip.Member {
 		_, isListed := m.Node(member.Node)
 		return !isListed || member.ClusterID != m.ClusterID
 	})
+}
+
+// StopCauses returns why other nodes have stopped by themselves, by their IDs.
+func (g *Neighbours) StopCauses() map[uint64]flotillav1.StopCause {
+	causes := make(map[uint64]flotillav1.StopCause)
+	for node, cause := range g.Failures() {
+		causes[uint64(node)] = flotillav1.StopCause(cause)
+	}
+	return causes
 }
 
 // Peers implements shardctrler.Peers.
