@@ -29,3 +29,11 @@ func TestTheRemedySaysWhetherWaitingHelps(t *testing.T) {
 		}
 	}
 }
+
+func TestANodeWithAnotherHistoryIsNotToBeStarted(t *testing.T) {
+	s := clusterOf(3, "up", "up", "down")
+	s.Nodes[2].StopCause = flotillav1.StopCause_STOP_CAUSE_DIVERGED
+	if got := SurvivalOf(s).ShortGroups[0].Remedy; got != "follow docs/runbooks/diverged.md" {
+		t.Errorf("the remedy is %q, want the runbook", got)
+	}
+}

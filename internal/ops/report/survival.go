@@ -130,6 +130,8 @@ type statusIndex struct {
 	notReady map[uint64]string
 	// inMaintenance contains the nodes in maintenance.
 	inMaintenance map[uint64]bool
+	// hasDiverged contains the nodes that have stopped for another history.
+	hasDiverged map[uint64]bool
 	// repairAt has the result of RepairBegin for the nodes whose repair has yet to begin.
 	repairAt map[uint64]string
 }
@@ -141,6 +143,7 @@ func newStatusIndex(s *flotillav1.ClusterStatus) *statusIndex {
 	c.hasLeader = make(map[uint64]bool, len(s.GetGroups()))
 	c.notReady = make(map[uint64]string)
 	c.inMaintenance = make(map[uint64]bool)
+	c.hasDiverged = make(map[uint64]bool)
 	c.repairAt = make(map[uint64]string)
 	for _, g := range s.GetGroups() {
 		c.hasLeader[g.Id] = g.LeaderNode != 0
@@ -154,6 +157,7 @@ func newStatusIndex(s *flotillav1.ClusterStatus) *statusIndex {
 		c.nodes[n.Node.GetId()] = n.Node
 		c.notReady[n.Node.GetId()] = c.notReadyReason(n)
 		c.inMaintenance[n.Node.GetId()] = n.MaintenanceUntilMs != 0
+		c.hasDiverged[n.Node.GetId()] = n.StopCause == flotillav1.StopCause_STOP_CAUSE_DIVERGED
 		if begin := RepairBegin(s, n); begin != "" {
 			c.repairAt[n.Node.GetId()] = begin
 		}
@@ -255,6 +259,11 @@ func RepairBegin(s *flotillav1.ClusterStatus, n *flotillav1.NodeStatus) string {
 
 // remedy tells the operator how a group gets its missing copies.
 func (c *statusIndex) remedy(g *flotillav1.GroupStatus, missingNodes int) string {
+	for _, r := range g.Replicas {
+		if c.hasDiverged[r.NodeId] {
+			return "follow docs/runbooks/diverged.md" // The node refuses to start again.
+		}
+	}
 	var down, maintained, behind, damaged, draining, repairTimes []string
 	for _, r := range g.Replicas {
 		switch node := c.nodes[r.NodeId]; {
