@@ -107,7 +107,11 @@ func TestWhatFollowsAFailedWrite(t *testing.T) {
 func TestAWriteOutsideThePipelineStopsLaterWrites(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		s, m := startModel(t, 64, nil)
+		var hasQuorum atomic.Bool
 		m.fail = func(q *flotillav1.Request) (*flotillav1.Response, error) {
+			if hasQuorum.Load() {
+				return nil, nil
+			}
 			time.Sleep(time.Second)
 			return &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}, nil
 		}
@@ -118,10 +122,9 @@ func TestAWriteOutsideThePipelineStopsLaterWrites(t *testing.T) {
 		c.sendLines("SET data 1; XREAD BLOCK 1 STREAMS s 0; SET ready 1")
 		c.expectReplies("-NOTAPPLIED", "", skipped)
 
-		fail := m.fail
-		m.fail = nil
+		hasQuorum.Store(true)
 		c.expect("+OK\r\n", "WATCH", "absent")
-		m.fail = fail
+		hasQuorum.Store(false)
 		c.sendLines("MULTI; SET data 1; EXEC; SET ready 1")
 		c.expectReplies("+OK", "+QUEUED", "-NOTAPPLIED", skipped)
 	})
