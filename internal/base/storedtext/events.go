@@ -28,6 +28,11 @@ func DeletedUser(kind, subject string) (name string, isDeletion bool) {
 	return strings.TrimPrefix(subject, "user "), kind == "delete-user"
 }
 
+// IsRoutineMove reports whether a kind of event is one of the three that every successful move has.
+func IsRoutineMove(kind string) bool {
+	return kind == "move" || kind == "move-served" || kind == "move-done"
+}
+
 // HasRules reports whether the reasons of a kind of event are the rules of a user, which contain patterns of keys.
 func HasRules(kind string) bool { return kind == "set-user" }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -18,13 +19,17 @@ import (
 const (
 	pollTimeout   = 2 * time.Second
 	eventsTimeout = 500 * time.Millisecond
+	// allEventsTimeout applies to the first request for events, which gets a few thousand.
+	allEventsTimeout = 1500 * time.Millisecond
 	// outdatedAfter is how long a part that cannot be fetched again still counts as current, so that the page does not
 	// flicker during an election.
 	outdatedAfter = 5 * time.Second
 	// Loads are requested less often, because they are ten-second averages and finding hot keys is expensive.
 	loadsEvery = 3 * time.Second
 	eventsMax  = 200
-	movesMax   = 200
+	// moveEventsMax limits the routine events of moves among those, so that a wave of moves does not hide its cause.
+	moveEventsMax = 60
+	movesMax      = 200
 	// textBytesMax limits each free-form text of a move or an event, such as its reason.
 	textBytesMax = 300
 )
@@ -130,13 +135,17 @@ func (o *observer) fetch(ctx context.Context, before *State) (fetched responses)
 	})
 	requests.Go(func() {
 		// Without a leader of the config group, these calls block until their deadline, so keep it short.
-		ctx, cancel := context.WithTimeout(ctx, eventsTimeout)
+		timeout := eventsTimeout
+		if len(before.Events) == 0 {
+			timeout = allEventsTimeout
+		}
+		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
 		last := uint64(0)
 		for id := range before.Events {
 			last = max(last, id)
 		}
-		events, err := o.options.Cluster.ListEvents(ctx, &flotillav1.ListEventsRequest{After: last, Limit: eventsMax})
+		events, err := o.options.Cluster.ListEvents(ctx, &flotillav1.ListEventsRequest{After: last})
 		if err != nil {
 			return
 		}
@@ -338,13 +347,18 @@ func eventsOf(recent []*flotillav1.Event, before map[uint64]Event) map[uint64]Ev
 	if len(recent) == 0 {
 		return before
 	}
-	events := make(map[uint64]Event)
-	for id, e := range before {
-		events[id] = e
-	}
+	events, ofMoves := make(map[uint64]Event), make(map[uint64]Event)
+	maps.Copy(events, before)
 	for _, e := range recent {
 		events[e.Id] = Event{Time: unixMilli(e.Time), Kind: e.Kind, Subject: truncate(e.Subject), Name: e.Name, Reason: truncate(reasonOf(e)), User: truncate(e.User), Decision: e.Decision}
 	}
+	for id, e := range events {
+		if storedtext.IsRoutineMove(e.Kind) {
+			ofMoves[id] = e
+			delete(events, id)
+		}
+	}
+	maps.Copy(events, keepNewest(ofMoves, moveEventsMax))
 	return keepNewest(events, eventsMax)
 }
 

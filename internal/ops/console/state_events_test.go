@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/protocol/concern"
 )
 
@@ -30,5 +31,15 @@ func TestFullEtcdsAreNamedLikeKeys(t *testing.T) {
 				t.Errorf("audience %d gets %s", viewers, text)
 			}
 		}
+	}
+}
+
+func TestMovesDoNotHideOtherEvents(t *testing.T) {
+	recent := []*flotillav1.Event{{Id: 1, Kind: "add-group"}}
+	for id := uint64(2); id <= 1000; id++ {
+		recent = append(recent, &flotillav1.Event{Id: id, Kind: "move-done"})
+	}
+	if events := eventsOf(recent, nil); len(events) != 1+moveEventsMax || events[1].Kind != "add-group" || events[1000].Kind != "move-done" {
+		t.Errorf("got %v, want the new group and the latest moves", events)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/storedtext"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 )
@@ -123,12 +124,12 @@ func ownSurplus(own []*Event, movesGoFirst bool) (surplus []*Event) {
 	if excess == 0 || !movesGoFirst {
 		return own[:excess]
 	}
-	routine := Without(own, func(e *Event) bool { return !e.isRoutineMove() })
+	routine := Without(own, func(e *Event) bool { return !storedtext.IsRoutineMove(e.Kind) })
 	moves := min(excess, max(0, len(routine)-moveEventsKept))
 	others := excess - moves
 	for _, e := range own {
 		switch {
-		case moves > 0 && e.isRoutineMove():
+		case moves > 0 && storedtext.IsRoutineMove(e.Kind):
 			moves--
 		case others > 0:
 			others--
@@ -138,11 +139,6 @@ func ownSurplus(own []*Event, movesGoFirst bool) (surplus []*Event) {
 		surplus = append(surplus, e)
 	}
 	return surplus
-}
-
-// isRoutineMove reports whether an event is one of the three that every successful move has.
-func (e *Event) isRoutineMove() bool {
-	return e.Kind == "move" || e.Kind == "move-served" || e.Kind == "move-done"
 }
 
 // surplusOf chooses the events to delete so that at most limit remain. Each is from the user with the most events, and
