@@ -24,6 +24,9 @@ import (
 //
 // A read is a dry run of such a request, with the new command at its end. It therefore sees the earlier writes, and
 // proves that all earlier reads are still current.
+//
+// Comparing the collection's version would make any two transactions on one index conflict. The price is that n reads
+// of collections run about n*n/2 commands, and that writes return no result.
 
 // stepsGraceMs is the Request.GraceMs of steps. With it, the router lets a live leader finish, instead of starting again
 // after two seconds. Over slow links, the leader can need longer than that to fetch the pages of other groups.

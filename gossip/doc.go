@@ -31,6 +31,10 @@
 //     become members by announcing themselves.
 //   - A node passes on only the revisions that were given to [Gossip.SetHighWater].
 //
+// The look is memberlist's own join with an empty list of members, so the other side learns nothing that it could pass
+// on. A name does not decide between two clusters, because the wrong seed would stay unnoticed until the right cluster
+// is silent. If only a wrong seed responds, the node joins the cluster there, unless both have names.
+//
 // # Metadata, at most 480 bytes
 //
 //	version   1 byte   1

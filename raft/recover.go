@@ -12,6 +12,9 @@ import "fmt"
 // ignores all other replicas whose ID is below the argument floor. So floor
 // must be above every ReplicaID that the group has ever assigned.
 //
+// A much higher term could not replace the floor: the old replicas would learn of it, and elect a leader in an even
+// higher one.
+//
 // The argument epoch is the version number of the new membership. Calling Recover again with the same
 // arguments continues what the first call began. Recover returns ErrMembership if
 // the group already has this epoch or a later one, or if this replica is not a

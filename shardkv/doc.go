@@ -145,4 +145,8 @@
 // responses to writes that arrive while HandOff is being committed name the new group too.
 // At the target, writes wait until Activate is proposed, and then follow it in the log. Reads
 // wait until Activate is applied.
+//
+// Writers are redirected before HandOff is committed, so that their trip to the target overlaps the commit. If the
+// source loses its leader just then, they wait at the target until it sends them back. Forwarding the writes instead
+// would need a second path for every response and failure.
 package shardkv

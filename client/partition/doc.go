@@ -42,9 +42,12 @@
 //
 // The new owner claims a partition by writing its fence. The version of that write is the token, and Held compares it.
 //
+// The fence is in the shard of the partition's data, so a fenced write costs one log entry. A lock for each partition
+// would make renewals and watches grow with their number. Consistent hashing needs no table, but gives uneven shares,
+// and workers with different views would disagree about an owner.
+//
 // The partition of a key is its XXH64, with seed 0, modulo the number of partitions. Programs of different releases share
-// a set, so that never changes. internal/partitions/store lists the keys, internal/partitions/plan has the rules, and
-// docs/decisions/0057 the reasons.
+// a set, so that never changes. internal/partitions/store lists the keys, and internal/partitions/plan has the rules.
 //
 // # Reading the source
 //

@@ -26,6 +26,9 @@ func init() { runtime.LockOSThread() }
 // The monitor starts before main, and threads inherit their slack. So the process re-executes itself once, keeping
 // its PID. Call relaxTimers before the process reads or opens anything, or listens for signals. It leaves a slack
 // alone that differs from Linux's default.
+//
+// The price is that timers fire late by up to the slack, and that debuggers see an exec. Setting only the monitor's
+// slack through /proc would need privileges.
 func relaxTimers() {
 	defer runtime.UnlockOSThread() // exec keeps the slack of the calling thread.
 	if slack, err := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0); err != nil || time.Duration(slack) != linuxTimerSlack {

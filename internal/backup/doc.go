@@ -47,10 +47,10 @@
 //
 // Package shardkv/rebuild reconstructs the cluster's data as of the cut. The data is then written to another cluster,
 // which may have different nodes, groups and shards. It passes through the groups' logs in key order, and each replica
-// builds table files for its state store directly from it (docs/decisions/0022).
+// builds table files for its state store directly from it; see "Bulk data" in package statestore.
 //
 // A [LiveRestore] writes into a cluster that keeps serving. It asks each shard which keys it lacks, and inserts those; see
-// insertion.go and docs/decisions/0075.
+// insertion.go. Deletions leave no record, so a key that was deleted on purpose returns too.
 //
 // # What other packages build on
 //
@@ -59,5 +59,5 @@
 //   - A [ReplayedCluster] is a local reconstruction of a cluster that applies each new record of an archive. It is not
 //     settled, so it may contain unfinished transactions.
 //   - A [Target] is a closed cluster that takes keys. Its [Loader] sends the steps and loads.
-//   - The location keeps a replaced primary from serving again (replaced.go, docs/decisions/0032).
+//   - The location keeps a replaced primary from serving again (replaced.go).
 package backup

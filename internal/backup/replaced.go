@@ -15,6 +15,9 @@ import (
 // A cluster that a standby has replaced must not serve again. Its archive and its backups look for a successor in the
 // ownership files of the location (the backups' directory or bucket). If they find one, they freeze the cluster: it then
 // refuses clients. Package internal/backup/standby has the commands that replace it.
+//
+// The primary holds no lease at the location, because each outage of the bucket would then stop it. The price is that
+// after a forced take-over, the old primary takes writes until its archive reaches the location.
 
 // freezeAs freezes all groups under a name, or renames their freeze; the name says why the cluster is frozen (see
 // protocol.Frozen). A group without a leader does not delay the others, and the config group need not answer.

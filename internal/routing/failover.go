@@ -17,6 +17,9 @@ import (
 // answered a probe), the router asks the other members of their groups who leads. If another node does, the calls go there
 // at once, with the same sequence numbers. Otherwise they keep waiting: the leader may only be slow, or a connection through
 // a third node may be on its way.
+//
+// Shorter timeouts would repeat requests at nodes that are only slow. The price is that a router with calls in progress
+// wakes up about ten times a second.
 
 const (
 	// questionPauseMin is the shortest time between two questions about one group. A call that is refused for lack of a

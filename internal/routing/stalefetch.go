@@ -11,7 +11,10 @@ import (
 // A read of several groups (its parties) has two phases: it fetches the values, and then each leader checks that they have
 // not changed. A stale fetch takes the values from a replica that may lag. It saves the read index, and is still
 // linearizable: the leader's check passes only if no key has changed since the state that was fetched, however old that is.
-// The check does not cover a refusal or a "too large" response, so the router repeats such a fetch. See design decision 95.
+// The check does not cover a refusal or a "too large" response, so the router repeats such a fetch.
+//
+// A read without a check is never stale, nor is one of a hidden record, whose deletion leaves no event. The price is
+// that a read may need two attempts if another router has just written one of its keys.
 
 const (
 	// fetchStalenessMax bounds the age of a stale fetch. A replica whose last read index is older asks for a new one.

@@ -61,6 +61,9 @@
 // proposals to the log, and drops AppendEntries messages that carry entries, which Raft resends.
 // Ticks and heartbeats continue.
 //
+// Nothing is delayed to form larger batches: a batch has whatever arrived during the previous one. Most of the cost is
+// per request, so delays gain no throughput. The price is that with many groups, entries hold few commands.
+//
 // # Apply
 //
 // An applier takes the queued entries of a replica, up to ApplyBatchBytes, and applies them in one

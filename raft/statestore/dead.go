@@ -31,6 +31,9 @@ const (
 // overwritten. Pebble compacts only when levels grow, and ignores the size of values in blob files, so a store with few new
 // writes would keep them for ever. The collector works from the files alone, and so continues after a restart. It runs no
 // timer once nothing is left to do.
+//
+// It samples the tables, because a write does not read the record that it replaces, and Pebble's own estimates know
+// nothing of overwrites. A sample can miss a few large dead values among very many small records.
 type deadCollector struct {
 	fs        vfs.FS
 	files     *pebblefiles.Files

@@ -80,7 +80,10 @@
 // written as finished files, which Pebble ingests atomically. Each long run of new
 // keys gets a file of its own. That file overlaps no other data, so it goes to the
 // last level and need not be compacted. If there is no long run, or the disk is
-// full, the buffer is drained as usual. See docs/decisions/0022.
+// full, the buffer is drained as usual.
+//
+// Each replica builds these files itself from the log, so it writes the data twice. If finished files were sent to it
+// instead, the log alone could no longer rebuild a replica, and an archive could not replay it.
 //
 // # Large values and slow disks
 //
@@ -100,7 +103,7 @@
 //
 // Deleted and overwritten records, and the cut parts of files, take space until they are compacted. The store estimates
 // them from samples of its tables, and compacts a table if that frees at least a fifth of what it rewrites. So their
-// space returns without further writes. See dead.go and docs/decisions/0043.
+// space returns without further writes. See dead.go.
 //
 // # Damage
 //

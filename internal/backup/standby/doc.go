@@ -25,7 +25,7 @@
 // The follower has no persistent state. After a crash or a gap it starts again at step 1.
 //
 // If the location is lost, TakeOver signals the follower through the standby's groups, or opens the standby as it is
-// (lostarchive.go). The location also keeps a replaced primary from serving again (thaw.go, docs/decisions/0032).
+// (lostarchive.go). The location also keeps a replaced primary from serving again (thaw.go).
 //
 // # What it refuses
 //

@@ -4,6 +4,9 @@ package store
 // background deletion of old history) carries it out, so an idle etcd needs no timer. The delay lets a client finish a
 // read, and start a watch at its revision. If the etcd runs short of space, there is no delay, because a refused write
 // does more harm than a repeated read.
+//
+// The plan is stored in the etcd's head, so it survives elections and moves. A timer of five minutes, as in etcd, would
+// be too slow for a small etcd, and thousands of timers would keep idle groups awake.
 
 const (
 	// compactAfterMs is how long a revision can still be read after it has become too old.

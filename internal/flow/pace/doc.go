@@ -27,6 +27,10 @@
 // An operator may give copies a higher floor; see [Pacer.SetMinRate]. A step of a copy then goes on when the budget
 // or the floor of its [Stage] allows it, whichever is sooner. Other work keeps its part of the budget.
 //
+// Raising the node's one floor would speed up checks and backups too, and the speed of a move would depend on how many
+// of its stages share a node. The price is that a node which follows several leaders of moves stores the sum of their
+// rates.
+//
 // # Work for other nodes
 //
 // A follower cannot delay the entries of a move, because the writes of clients are in the same log. So its leader waits

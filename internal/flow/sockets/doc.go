@@ -12,6 +12,9 @@
 // The size of a receive buffer bounds what is unread. In the other direction the pool bounds only what is unsent
 // (TCP_NOTSENT_LOWAT), so that the data in flight can fill any link.
 //
+// One small size for all would limit a link with 100 ms to about 2 MB/s. The system's settings are no remedy either,
+// because a container often cannot change them.
+//
 // A window cannot be taken back once it is announced. If a buffer shrinks below it, the kernel drops data, and the
 // sender backs off for as long as the connection has been unread. So the pool first lowers the window, and shrinks the
 // buffer when the old window is used up. Such buffers may together keep as much again as the limit. Beyond that they

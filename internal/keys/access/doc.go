@@ -27,4 +27,8 @@
 //
 // A refused request has no effect. If a running command opens a forbidden key that its arguments do not name, its whole
 // program (the command, transaction or script) is refused.
+//
+// Each key is checked where it is opened, so that a new command cannot forget the check, and because scripts compute
+// names while they run. The state machine checks nothing, or each fix of the rules would need a feature level. Checks
+// use the node's copy of the users, so a node that is cut off from the config group keeps outdated rules.
 package access

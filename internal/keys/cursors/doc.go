@@ -3,7 +3,11 @@
 //
 // A place is a shard and a name (shardscan.Place). The number holds the shard. The name does not fit, so the node that
 // issues the cursor remembers it. If it has forgotten the name or does not answer, the cursor is lost, and the scan
-// continues at the beginning of the shard. Every number is a valid cursor. docs/decisions/0083 has the reasons.
+// continues at the beginning of the shard. Every number is a valid cursor.
+//
+// Redis never refuses a cursor, so a program could take an error for the end of its scan. Shards are read in the order
+// of their numbers, which no move changes. The price is a request to each group of a page. A lost cursor misleads its
+// scan only if another scan of the same prefix and shard holds the same serial at that node.
 //
 // # Format
 //

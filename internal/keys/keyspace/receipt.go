@@ -4,6 +4,10 @@ import "github.com/flotilla-kv/flotilla/internal/base/keyname"
 
 // Receipt records the outcome of a command that must not run twice. The command ONCE stores it, and replies from it if
 // the client retries.
+//
+// A receipt is stored like a page of the command's first key, so locks, moves and backups need no code for it. If its
+// ID chose the shard, most commands would span two groups. The price is that reusing an ID with another first key goes
+// undetected.
 type Receipt struct{ key *Key }
 
 // Receipt returns the receipt with the given ID, whether it exists or not. owner is the stored name of the key to which

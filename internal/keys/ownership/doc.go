@@ -1,6 +1,5 @@
 // Package ownership defines the names and commands with which a client holds keys that end with their owner. The Go
-// client and the nodes share it. Package shardkv/internal/owners runs the commands, and docs/decisions/0056 gives the
-// reasons.
+// client and the nodes share it. Package shardkv/internal/owners runs the commands.
 //
 // An owner has three records in one shard, which no client sees as keys:
 //
@@ -10,6 +9,10 @@
 //
 // An owned key is an ordinary key whose expiry is a mark, a time that is thousands of years ahead. So whatever replaces
 // or removes an expiry takes the key from its owner, and the key list may list keys that the owner no longer has.
+//
+// A field for the owner would change the formats of the store, moves, watches and backups, and every command would need
+// a rule for it. Each already has one for expiries. The price is that Redis clients see an expiry, that an owner's keys
+// do not vanish atomically, and that they stay if a recovery loses the key list.
 //
 // # Marks
 //

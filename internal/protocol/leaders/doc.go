@@ -4,7 +4,11 @@
 //
 // Each replica knows the leader of its group, and its node announces that. A [Table] holds the announcements of several
 // sources. Nodes and clients use the same one: a node listens to all others, and a client to a few nodes. So any one
-// replica and any one of those nodes suffice, and no stream needs heartbeats (docs/decisions/0059).
+// replica and any one of those nodes suffice, and no stream needs heartbeats.
+//
+// The shard map names no leaders, because the config group may have lost its own leader in the same failure. Gossip may
+// drop its hints. The price is a few more connections for each client, and a stream to every other node for each node
+// that has listeners.
 //
 // # Rules
 //

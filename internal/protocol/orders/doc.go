@@ -13,4 +13,8 @@
 // stores its response under the order's ID. So if the response is lost, the next attempt gets the stored one.
 //
 // The sender is the flotilla command, or else the first node that gets the call.
+//
+// An ID alone would not do: "on" times out, "off" succeeds, and then the first copy of "on" arrives. Sessions order
+// only the requests of one client, and deadlines would depend on clocks. The price is one more round trip for each
+// order.
 package orders

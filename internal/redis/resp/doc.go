@@ -104,7 +104,7 @@
 // Invalidations for client-side caching and keyspace notifications take the same path. They come from the feed,
 // which runs only while a client wants them.
 //
-// At the finder port the same server also answers CLUSTER and SENTINEL (docs/decisions/0023).
+// At the finder port the same server also answers CLUSTER and SENTINEL; see package finder.
 //
 // SCAN, KEYS, DBSIZE, FLUSHALL and WATCH need several steps. They run in the reader after all
 // earlier commands are answered.

@@ -15,6 +15,9 @@ import (
 const notificationPrefix = "__key"
 
 // notifier tells the subscribers of this node which keys have changed.
+//
+// The events come from a watch, which resumes at the next leader. Events that a leader publishes would be lost in each
+// election. They do not name the command, because recording it would enlarge every write.
 type notifier struct {
 	hub *pubsub.Hub
 	// subscriptions counts the subscriptions that may receive notifications.

@@ -5,6 +5,8 @@
 //
 // ROOT is the import root of the .proto files. The FILEs are relative to it. The output goes into
 // their directories.
+//
+// It replaces protoc, a C++ program that go.mod cannot pin, and buf, which has more dependencies than Flotilla.
 package main
 
 import (

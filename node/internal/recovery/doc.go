@@ -5,6 +5,9 @@
 // new cluster id. So if two operators recover it on two sides, there are two clusters, whose nodes
 // never talk to each other.
 //
+// The price is that all nodes must be stopped, even if some groups could still serve. A running node would have to
+// prove to the others that its recovery is the only one.
+//
 // [Recover] prepares the one node that keeps its replica, and [Follow] prepares the others. The next start of the first
 // node calls [Complete].
 //

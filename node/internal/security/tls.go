@@ -15,8 +15,10 @@ import (
 
 // TLS protects the node's connections with TLS, or not at all. With TLS, both ends of a gRPC
 // connection show a certificate. Clients of the RESP port need the password or, if there is none, a
-// certificate. Clients of the HTTP port need no certificate, because that port serves no values
-// (docs/decisions/0005).
+// certificate. Clients of the HTTP port need no certificate, because that port serves no values.
+//
+// All ports share one certificate, key and CA. Settings for each port would allow many wrong combinations, and make it
+// easy to leave a port open.
 type TLS struct {
 	// Files is nil without TLS.
 	Files *tlsfiles.Files

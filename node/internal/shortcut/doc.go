@@ -19,4 +19,7 @@
 //
 // If the replica refuses single commands, for example because a key is locked, the Redis port sends them again as
 // operations. Those always go through the router.
+//
+// A lease would save the read index, but a leader whose clock stands still would then return stale values. The price of
+// the shortcut is that all replicas of a group cache its hot keys, so the same memory holds fewer distinct keys.
 package shortcut

@@ -11,4 +11,8 @@
 //   - The sender's operator has not turned compression off.
 //
 // A node always accepts compressed messages from nodes. It exchanges none with clients.
+//
+// Clouds charge for the bytes between zones. gRPC's own compressors would apply to every message of a stream, and
+// clients could use them too, although their requests are admitted by length. The price is that a leader compresses an
+// entry once for each follower, and that lengths reveal something about contents, even with TLS.
 package traffic

@@ -18,5 +18,8 @@
 // Raft tolerates any order and any loss, so only speed depends on the order. The heartbeat is safe because it says
 // nothing that the same leader has not said in the same term.
 //
+// A queue for each group on one connection would not help, because the socket buffers megabytes. A connection for each
+// group would not scale. The price is that groups with large entries still wait for each other.
+//
 // The package has no goroutine, clock or I/O.
 package detour

@@ -12,6 +12,9 @@ import (
 // This file lists the cluster's unmet goals: the differences between its actual and its desired state, such as a shard that
 // is not in its assigned group yet. [StallWatch] warns if a goal makes no progress. It is meant to catch bugs in the
 // planner, so this file must not use the planner's rules.
+//
+// Warnings about stuck operations would miss a planner that proposes nothing. Work that only the planner wants, such as
+// balancing, is a goal only once it has begun.
 
 // GoalKind says what a goal is about. Nodes exchange the values, so they must not change.
 type GoalKind uint8

@@ -12,6 +12,9 @@ import (
 
 // In an outage, more than a third of the nodes are down; see State.TooManyDown. Repairs then begin late. This file has
 // that rule, and tells operators when they begin.
+//
+// So many nodes probably share a cause, and often return together. A repair would copy much of the data while the
+// others carry all the load. But a zone can also be lost for good, so the wait has an end.
 
 // allowedSilence returns how long a node that is down may be silent before its replicas are replaced.
 func allowedSilence(view *clusterView, n topology.Node) time.Duration {

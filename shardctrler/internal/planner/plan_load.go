@@ -13,7 +13,11 @@ import (
 
 // This file moves shards away from nodes and groups that are hot, which means near their CPU limit for some time. Such a set
 // of moves is a relief. It is planned only once the overload has lasted long enough to justify copying the data. Afterwards
-// the planner records the measured effect. Design decision 73 in docs/decisions has the reasons.
+// the planner records the measured effect.
+//
+// Evening out a load below the limit would help no client, and a hot key is often gone before the copy ends. A load
+// that has lasted for some time is likely to last as long again. The price is that the planner reacts to an overload
+// instead of preventing it, and that only processors count as a limit.
 
 // reasonsMax limits how many nodes and groups a reason explains.
 const reasonsMax = 4

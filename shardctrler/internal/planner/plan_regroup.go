@@ -17,7 +17,7 @@ import (
 // This file decides how many Raft groups the cluster should have for its nodes, cores and data, and adds or removes groups
 // to match. That moves shards, which costs several times as much as moving the same bytes as replicas. So only a lack of
 // groups is mended at once, and every other change waits until the cluster is at rest. Design decision 28 in docs/decisions
-// explains the numbers.
+// has the reasons.
 
 const (
 	// coresPerGroup is how many cores one group can keep busy on the node of its leader. More groups would only split the

@@ -10,8 +10,10 @@ import (
 )
 
 // This file gives each shard its own group if a cluster is large for its number of shards. Otherwise each group would
-// have only two or three shards, and the groups could not be made equally large. Design decision 37 in docs/decisions
-// has the reasons.
+// have only two or three shards, and the groups could not be made equally large.
+//
+// Shards are not split instead, because clients rely on their number, and a hot or large shard is usually one key or
+// hash tag. The price is that at least three quarters of the shards move in one wave, and again on the way back.
 
 // needsGroupPerShard reports whether the number of groups that the cluster needs exceeds half the number of shards, so
 // that each shard should have its own group.

@@ -100,7 +100,11 @@ func (view *clusterView) knowsAllSizes() bool {
 }
 
 // undoGrowth removes groups that were added for nodes which are now being drained, as long as they still wait for much of
-// their data. It reports whether it has planned that. Design decision 90 in docs/decisions has the reasons.
+// their data. It reports whether it has planned that.
+//
+// It does not return to a stored layout, because the cluster cannot tell which growth a drain takes back. So it may
+// reach another layout that is equally good, and balancing by size then moves a few shards. With few shards or very
+// unequal disks, that can cost several times as much as the undoing.
 func (p *planner) undoGrowth(d demand) bool {
 	created := p.state.Config().Created
 	isNewDrain := func(n topology.Node) bool { return n.State == shardmap.NodeDraining && n.Since >= created }

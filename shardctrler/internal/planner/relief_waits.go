@@ -12,6 +12,9 @@ import (
 // A relief moves shards off an overloaded node or group (a bottleneck). This file decides which groups may take part in one
 // while other transfers of data run, and explains to operators what a relief waits for. It cannot wait for all transfers to
 // end: a large cluster nearly always has one running, and a stuck one never ends.
+//
+// Balancing by size still waits for all of them, because each group's share depends on where all others are. A relief
+// queues behind drains, or the growth of a hot cluster would displace an operator's drain.
 
 // isQuiet reports whether no shard moves, is due to move, or has moved in the last LoadSettleTime.
 func isQuiet(view *clusterView) bool {

@@ -11,6 +11,9 @@ import (
 // This file decides which nodes are too slow to lead. It compares a node's reach (its round trip to a majority of a group)
 // with that of its rivals, the fastest other voter of each of its groups. A node that is much slower is Distant if its zone
 // explains that, and otherwise Slow. A finding that lasts becomes a verdict, which the config group records.
+//
+// No fixed limit suits both a rack and three continents, and the latency of requests is known only for the present
+// leader. The price is that pings cannot tell a bad link from a queue that a busy node fills itself.
 
 // verdictAfter is how long a node must seem slower than its recorded speed before that is recorded. The figures
 // themselves take five seconds to show a change, and the leaders must have moved within 30.

@@ -57,6 +57,8 @@
 //   - After a recovery, the config group or a group continues from an earlier state, so the shard table and the
 //     groups may disagree. These groups are in doubt (see [Doubt]): each is asked for its shards, and the higher
 //     generation of a shard wins.
+//   - Only the config group chooses the survivor of a group that has lost its majority. A tool on one node would see
+//     only its side of a partition, and a second operator could use it on the other side.
 //   - The config group grows from 1 to 3 and from 3 to 5 voters: learners first, then
 //     one joint step. It shrinks only if an operator drains or removes nodes.
 //

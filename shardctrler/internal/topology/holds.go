@@ -14,6 +14,10 @@ import (
 // copies with the commands in holds_orders.go. The planner reads that, and marks the running copies that must wait. A marked
 // copy is held: the shard map carries the mark to the nodes, which suspend the copy.
 //
+// Nodes save the map, so a hold also applies right after a restart. Sending it to the group's leader would leave a gap
+// after each election. A held copy keeps its data and its disk space, because copying a large group again takes many
+// minutes.
+//
 // Holds is zero below feature level 6. Its slices are shared among states, so its methods replace them and never
 // modify them.
 type Holds struct {

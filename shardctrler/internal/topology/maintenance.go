@@ -15,6 +15,9 @@ import (
 
 // This file begins and ends the maintenance of nodes, which needs feature level 7. The rules that protect majorities
 // are in maintenance_quorum.go, and those of the planner in planner/plan_maintenance.go.
+//
+// Maintenance is stored in the log, because a check alone reserves nothing: two scripts could stop a majority. It is no
+// state of a node, because such a node is also up, down or draining.
 
 // ErrMaintenanceNeedsLevel7 refuses a MaintainNode below feature level 7.
 var ErrMaintenanceNeedsLevel7 = Stalef("maintenance needs feature level 7: upgrade all nodes, and run flotilla upgrade finish")

@@ -15,6 +15,9 @@ import (
 // Only the name passes. The successor has its own ID and no replica, so it never votes for what the lost disk has
 // promised. The replaced node gets the name that package nodename forms, and stays a member of its groups, because its
 // volume may merely be unmounted. Its record is removed when no group has a replica on it.
+//
+// The name passes only after replace-after, because otherwise each mistaken start or late mount would add a node and
+// copy data to it. The price is that with three nodes, groups have two copies for that long.
 
 // LostAt returns when a node will have been down for replace-after, and its maintenance will be over, in Unix
 // milliseconds. The result isDown is false if the node is not down.

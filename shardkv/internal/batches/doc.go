@@ -16,7 +16,9 @@
 //
 // # Fences across groups
 //
-// A batch across groups fences its keys after a conflict; see docs/decisions/0067.
+// A batch across groups fences its keys after a conflict, because beside constant writes it would never commit. Fences
+// exist only in memory, and the commit still compares all keys, so losing one is safe. The price is that a fenced fetch
+// writes to the logs, and that other writes may wait until a fence ends.
 //
 // The batch fetches its keys with a transaction whose steps carry a random ticket. Each step leaves a full fence, for
 // which writes, transactions and other batches wait. The commit has the same ticket, so it passes the fences and their

@@ -31,5 +31,5 @@
 // The table does not protect a request between two waits. A Read holds back no Lock once it has left, so its key may be
 // locked again before it looks. The caller therefore lets a read of one key pass locks that are newer than its read
 // index, and uses a Barrier for other reads at the leader. A batch that keeps losing conflicts can starve if it outlasts
-// its fences; see docs/decisions/0067-batches-fence-keys-in-all-groups.md.
+// its fences; see package batches.
 package locks

@@ -12,6 +12,9 @@ import (
 // An absent key has no version, so only the history can tell whether it was created and removed again. Under load the
 // ring covers a fraction of a second, but a Redis client may WATCH a key for much longer. So the history also tracks the
 // absent keys that callers name. Only puts matter, because a key must be created before it can be removed.
+//
+// Tombstones would make every delete leave a record. The check cannot be a part of the commit, because replicas have
+// different histories, and would not agree.
 
 // absentKeysMax limits the keys that a history tracks, to about 0.5 MiB. At the limit, it forgets the older half. That
 // also removes the keys of callers that never come back.

@@ -208,6 +208,9 @@
 // on the shard treats every unknown session of the same age or older as ended. If that does not make enough room, or if
 // a single session has reached its own limit, new numbers are answered BUSY.
 //
+// Ending the least recently used sessions is not possible: all replicas must end the same ones, and a restarted replica
+// does not know when they were used.
+//
 // A numbered write costs two changes of the store: the key and its answer. Answers are stored in slots, numbered from 0
 // for each session and shard. An acknowledged answer is deleted only if it is larger than 256 bytes. Otherwise it stays
 // in its slot as a leftover until a new answer overwrites it; a new answer takes the lowest free slot. So a session has
@@ -239,6 +242,9 @@
 //
 // A client does not advance its watermark past a write with an unknown outcome. Clients up to release 0.3.0 send no
 // watermark.
+//
+// Sessions are not always kept for the whole group, because each write would then delete an answer in another shard
+// instead of overwriting one. A write of a compacted session costs up to five changes of the store instead of two.
 //
 // # Transactions on several shards
 //

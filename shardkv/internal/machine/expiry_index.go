@@ -14,6 +14,8 @@ import (
 // An expiry index lists a shard's keys by their expiry, so that applying a log entry can find and remove those that are due.
 // A shard has two, and each log entry works on both. So a client that waits for a lock or lease to expire does not wait for
 // the removal of ordinary keys, however many have expired.
+//
+// Such keys are recognized by their names. A program that gives other keys such names can delay leases.
 const (
 	// leaseIndex has the keys for which HoldsLease is true, from level 7 on.
 	leaseIndex = iota

@@ -12,6 +12,8 @@ import (
 // saves a round trip. The keys are locked and the time is fixed, so only the versions of writes are unknown: other keys of
 // the shard may be written in between. Prepare runs the code that Resolve uses, but keeps the writes in memory.
 //
+// Prepare cannot reserve the versions, because watches need them in the order of the writes.
+//
 // Only the proposer computes a forecast, so it must not change anything, not even the work that the entry is charged.
 
 // Beyond these limits there is no forecast, because doing the work twice would cost more than a round trip.

@@ -9,6 +9,10 @@ import (
 // A recovery deletes unreadable keys without a log entry, at the only replica. Whoever follows the group's log or its
 // history would miss that, and keep the keys. So the recovery leaves two traces, which tell them to start over.
 //
+// A value that would lose a page is deleted as a whole, so one bit can cost gigabytes. A program could not tell the
+// readable rest from the right value. The deletion cannot wait for the log, because the replica may have halted, and
+// because afterwards nothing shows that a string has lost a page.
+//
 // This needs no feature level. Older releases copy and compare the record of the loss, and never read it. It changes
 // only how the backlog is applied (see loss_backlog.go), and the group gets no new member until that is done.
 

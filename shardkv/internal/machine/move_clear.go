@@ -12,6 +12,9 @@ import (
 // each cleared key to subtract it. A clear is large if that is too much work for one log entry. Below feature level 7 it is
 // refused. From level 7 on it cancels the move at the source (the export). The target refuses it until it has checked its
 // stored data, because only the digest can show that the remaining keys are intact.
+//
+// The move gives way because it may run for hours, and a refused clear leaves a FLUSHDB half done. Clearing in parts
+// would not be atomic within the shard. The price is that a clear can waste a nearly complete copy.
 
 // endedExportsMax is how many moves of a shard in a row large clears may end. The next move refuses them, because a shard
 // that is cleared often could otherwise never leave its group.

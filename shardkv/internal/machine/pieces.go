@@ -17,6 +17,10 @@ import (
 //
 // The group keeps the pieces of only one command at a time. The leader proposes them in order, and proposes the last
 // one only when all others are committed. A piece that is out of sequence has no effect. Pieces need level 3.
+//
+// One large entry would make all groups of a node wait for the disk and the network. Applying in many steps would make
+// reads, writes and moves handle half-applied commands. The price is that the command is written twice, and that the
+// group's other requests wait while it is applied.
 type Piece struct {
 	// CommandID identifies the command among those that the leader has split.
 	CommandID uint64

@@ -19,6 +19,8 @@ import (
 //     that is killed leaves no pages behind.
 //
 // Only the first part makes a stage, and the group chooses its ID. So no delayed part can revive a stage that has ended.
+//
+// Locking the key instead would make clients wait for minutes, and a temporary name would be visible to them.
 
 // typeStage is the type of the marker of a stage. Its value is that of recoveryMark.
 const typeStage byte = 0x24

@@ -9,6 +9,9 @@ import (
 // fetch tracks the batches of a moving shard's data (pages) on their way from the source to the window, which is the pages
 // that the target has proposed but not applied. One request is in flight, because each page begins where the previous one
 // ends. If the source is far, a request has a credit: a size up to which the response may carry further pages.
+//
+// A stream of pages would fill the link better, but needs state at the source that follows pauses and leader changes.
+// Round trips are measured with empty messages, because a slow disk would otherwise look like a long link.
 type fetch struct {
 	// pages have arrived, and have not been proposed or compared yet. Only the first one is decoded.
 	pages []*Page

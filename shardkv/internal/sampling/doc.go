@@ -22,4 +22,8 @@
 //
 // The groups of a request share a budget of reads and of time, one group after another. Work is booked with the node's
 // pacer. So a node that is busy with clients reads less in its time, and reports a wider margin.
+//
+// Counters for each prefix would make every write read the old value, and nobody knows the prefixes in advance. The
+// price of sampling is that two runs give different figures. In a large group, a few large strings without pages that
+// lie together can be missed, and the margins do not show it.
 package sampling

@@ -22,6 +22,10 @@
 // bucket is full, and leaves a debt. A request waits for as long as its caller asks. If it gets no turn by then, or if
 // the waiting requests take too much memory, it is refused and has had no effect.
 //
+// Requests wait instead of failing at once, because many libraries hide errors within a pipeline, or never repeat an
+// unlock. Nodes do not coordinate, because a node is what a user can overload. The price is that a client gets the rate
+// once at each node, and that a script or a large value counts as one command.
+//
 // A caller must hold neither a reservation of memory nor a processor while it waits; see package admit.
 //
 // # Cost

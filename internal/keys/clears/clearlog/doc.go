@@ -18,6 +18,9 @@
 // estimate when the first deletion happens. It chooses a time that is not before any moment that it knows, and then
 // makes each group raise its moment beyond that time before it deletes. See time.go.
 //
+// The clock minus a margin would not do: no margin is safe for all clocks, and each loses the writes within it. The
+// price is a small command in the log of each group.
+//
 // # Floods
 //
 // A recorder holds each record for a minute, and until it is delivered. It limits the records of one source, of one

@@ -29,4 +29,8 @@
 //     members too, because they all lock that key first. Otherwise it leaves after half of its time. Such a write joins
 //     only if it has 500 ms left.
 //   - A read whose keys keep changing finally locks them. From then on these rules apply to it, in a class of such reads.
+//
+// Bundling all writes would not work: large bundles always collide, and waiting for locks in all groups at once can
+// deadlock. The price of bundles is that a call waits for the previous one, and that after a refusal all members go
+// alone. If a group loses data, a whole bundle can be partly applied.
 package bundle

@@ -1,5 +1,9 @@
 // Package finder decides to which nodes the clients of Redis Cluster and Sentinel are sent. Such clients connect to the
-// finder port of package resp, and discover the other nodes there; see docs/decisions/0023.
+// finder port of package resp, and discover the other nodes there.
+//
+// That port is separate, because some libraries change their behavior as soon as a server supports these commands.
+// rueidis and StackExchange.Redis switch to cluster mode and refuse keys in different slots, and Redis Insight takes
+// the server for a Sentinel.
 //
 // Any node can run any command. So hash slots and masters only spread clients over the nodes that are up, and nodes may
 // disagree about them. In a cluster with the hash shardmap.Slots, a slot is listed at the leader of its group, which saves
@@ -15,6 +19,9 @@
 //     that leaders lend while a node is down; see leaders.go.
 //   - If a redirected command comes back, the node runs it. It cannot tell that from a distant client that repeats the
 //     command before it has seen the MOVED.
+//
+// Not every misplaced command gets MOVED, because some clients pass a MOVED within a pipeline on to the program. The
+// shard map decides where a slot is listed, and not the latest election, because clients add up the SCANs of all nodes.
 //
 // A [Finder] watches which nodes are up, and publishes the result as an immutable [Topology]. The topology assigns hash
 // slots and masters, and builds the replies to CLUSTER and SENTINEL. Each connection has its own [Redirects].

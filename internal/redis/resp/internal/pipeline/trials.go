@@ -12,6 +12,10 @@ import (
 // of its request have then run too early. They were reads, so their results are dropped, and they are sent again too.
 //
 // In a request that writes, the leader runs a trial as a write.
+//
+// Few programs use EVAL_RO, and a log entry costs several times the CPU of a read. The leader cannot just skip the
+// entry of a script that has written nothing: only the log can close the request's sequence number, so a delayed copy
+// could still write. The price is that a trial which ends early wastes a read.
 
 // MayWrite reports whether the request is a write or has trials. The caller must not give up such a request more readily
 // than a write.
