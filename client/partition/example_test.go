@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client/partition"
 )
 
-// docs/reference/partitions.md quotes these functions, and the tests of this package run them.
+// docs/reference/partitions.md quotes saveOnClose, and the tests of this package run these functions.
 
 func sweepAll(ctx context.Context, c *client.Client, sweep func(*partition.Partition)) error {
 	w, err := partition.Join(ctx, c, partition.Options{Set: "sweepers", Partitions: 16}, func(p *partition.Partition) (any, error) {

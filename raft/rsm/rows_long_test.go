@@ -17,8 +17,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestLongRows tests the faults that are listed in the tables of docs/reference/raft-faults.md and have no quick test. Each case
-// is one row of those tables. Node 2 leads when a fault begins.
+// TestLongRows tests the faults that have no quick test; see docs/reference/raft-faults.md.
+// Node 2 leads when a fault begins.
 func TestLongRows(t *testing.T) {
 	for name, row := range map[string]func(*testing.T, *world){
 		"killed while starting": func(_ *testing.T, w *world) {

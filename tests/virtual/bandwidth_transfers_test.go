@@ -225,7 +225,7 @@ func (l transferLab) mirror() float64 {
 	})
 }
 
-// A bare stream has 25 MB/s on these links. docs/reference/sizing.md lists the windows.
+// A bare stream has 25 MB/s on these links.
 func TestTransfersOverDistantLinks(t *testing.T) {
 	const mostOfTheLink = 0.7 * 25
 	at150 := func(measure func(transferLab) float64) func(transferLab) float64 {

@@ -17,7 +17,7 @@ const (
 	// stopMax is the limit for a wait after SIGTERM.
 	stopMax = 23 * time.Millisecond
 	// silentMax is failoverMax for a Go client whose node stops responding. The client waits two seconds for that node
-	// (docs/internals/architecture.md, What happens when a node dies), and then needs a few round trips to other nodes.
+	// (docs/reference/routing.md, Retries), and then needs a few round trips to other nodes.
 	silentMax = failoverMax + 20*memnet.Latency
 	// rollingRestartMax is the limit for a rolling restart. The docs promise only "at most a short wait". The wait must
 	// not include any of the product's timeouts, and the shortest of those is the election timeout of 250 ms.
