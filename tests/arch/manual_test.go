@@ -35,7 +35,7 @@ func TestTheArchitectureNamesExistingCode(t *testing.T) {
 		for _, match := range qualifiedName.FindAllStringSubmatch(string(page), -1) {
 			checked++
 			name := match[1]
-			isFileName := slices.Contains([]string{".go", ".proto", ".md", ".tsv"}, filepath.Ext(name))
+			isFileName := slices.Contains([]string{".go", ".proto", ".md", ".tsv", ".json"}, filepath.Ext(name))
 			if !declared[name] && !isFileName {
 				t.Errorf("%s names %s, which is not in the source", path, name)
 			}
