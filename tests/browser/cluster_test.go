@@ -26,7 +26,8 @@ func TestCluster(t *testing.T) {
 			client.Incr(ctx, hostileName) // the reply does not matter
 		}
 	}()
-	page.waitText("#hot", hostileName)
+	page.waitText("#hot", "one key 100%") // Without a login, the page shows no names.
+	page.wantNoText("body", hostileName)
 	page.screenshot("cluster")
 	stop()
 
