@@ -49,7 +49,7 @@ func TestUsage(t *testing.T) {
 			t.Errorf("the page has taken %d samples by itself", n)
 		}
 		page.do(chromedp.Click(chromedp.CSS("[name=colour][value=size]")))
-		page.waitText("#usage", "3,003 keys", "queue:mails", "1,500 elements", "app:cart:", `"`+hostileName+`:\u202e\xff"`, "Every key was read")
+		page.waitText("#usage", "3003 keys", "queue:mails", "1,500 elements", "app:cart:", `"`+hostileName+`:\u202e\xff"`, "Every key was read")
 		page.waitText("#usage-says", strings.SplitN(c.MustRun("usage"), "\n", 2)[0])
 		page.waitText("#usage", "Prefix", "Largest keys")
 		page.waitText("#legend", "small to large")
