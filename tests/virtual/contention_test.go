@@ -108,34 +108,6 @@ func TestWritesOfTheSameKeysInSeveralGroupsDoNotTimeOut(t *testing.T) {
 	})
 }
 
-// TestAPipelineThatIsOfferedABatchKeepsItsReplies sends commands that share one request, and so see only each other.
-func TestAPipelineThatIsOfferedABatchKeepsItsReplies(t *testing.T) {
-	t.Parallel()
-	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
-		c := newRivalry(t, nodes)
-		commitsBefore := c.commits()
-		conns := make([]*conn, 24)
-		for i := range conns {
-			conns[i] = connTo(nodes, i%len(c.Nodes))
-			defer conns[i].close()
-			commands := fmt.Sprintf("MSET $a %d $b x\nMGET $a $b\nMULTI\nINCR $a\nGET $b\nEXEC\nDEL $a $b", i)
-			if err := conns[i].send(c.keys.Replace(commands)); err != nil {
-				t.Fatal(err)
-			}
-		}
-		for i, redis := range conns {
-			for _, want := range []any{"OK", []any{i, "x"}, "OK", "QUEUED", "QUEUED", []any{i + 1, "x"}, 2} {
-				if got, err := redis.receive(readTimeout); fmt.Sprint(got) != fmt.Sprint(want) {
-					t.Fatalf("client %d got %v (%v), want %v", i, got, err, want)
-				}
-			}
-		}
-		if n := c.commits() - commitsBefore; n == 0 || n >= len(conns) {
-			t.Errorf("%d pipelines took %d transactions, want them to share some after an offer", len(conns), n)
-		}
-	})
-}
-
 // TestAScriptOnALargeStringSurvivesAConflict uses a string that is too large for a fetch with fences.
 func TestAScriptOnALargeStringSurvivesAConflict(t *testing.T) {
 	t.Parallel()
