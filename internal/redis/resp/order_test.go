@@ -15,19 +15,26 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// wakingCalls are commands that notify other clients of the purchase order whose key replaces %s.
-var wakingCalls = [][]string{
-	{"XADD", "events", "*", "id", "%s"},
-	{"RPUSH", "queue", "%s"},
-	{"ZADD", "due", "1", "%s"},
-	{"EVAL", "return redis.call('rpush', KEYS[1], ARGV[1])", "1", "other", "%s"},
-	{"MULTI"}, {"SADD", "seen", "%s"}, {"LPUSH", "recent", "%s"}, {"EXEC"},
-	{"MULTI"}, {"INCR", "orders"}, {"PUBLISH", "channel", "%s"}, {"EXEC"},
+// wakingCalls are ways to notify other clients of the purchase order whose key replaces %s.
+var wakingCalls = [][][]string{
+	{{"XADD", "events", "*", "id", "%s"}},
+	{{"RPUSH", "queue", "%s"}},
+	{{"ZADD", "due", "1", "%s"}},
+	{{"EVAL", "return redis.call('rpush', KEYS[1], ARGV[1])", "1", "other", "%s"}},
+	{{"MULTI"}, {"SADD", "seen", "%s"}, {"LPUSH", "recent", "%s"}, {"EXEC"}},
+	{{"MULTI"}, {"INCR", "orders"}, {"PUBLISH", "channel", "%s"}, {"EXEC"}},
 }
 
-// TestWakeupsComeLast sends a pipeline that stores purchase orders, each followed by commands that notify others of it.
-// The purchase order must exist when such a command runs, also below feature level 9.
+// TestWakeupsComeLast sends a pipeline that stores purchase orders, each followed by a command that notifies others of it.
+// The purchase order must exist when such a command runs, also below feature level 9. Each way has a pipeline of its own,
+// because one ordered command orders all others.
 func TestWakeupsComeLast(t *testing.T) {
+	for _, calls := range wakingCalls {
+		t.Run(calls[len(calls)/2][0], func(t *testing.T) { checkWakeups(t, calls) })
+	}
+}
+
+func checkWakeups(t *testing.T, calls [][]string) {
 	const orders = 300
 	s, m := startModel(t, 64, nil)
 	m.shardMap.Level = protocol.Level8
@@ -52,19 +59,18 @@ func TestWakeupsComeLast(t *testing.T) {
 	for i := range orders {
 		order := fmt.Sprint("order:", i)
 		input.WriteString(array("SET", order, "paid"))
-		for _, call := range wakingCalls {
+		for _, call := range calls {
 			input.WriteString(array(strings.Split(strings.ReplaceAll(strings.Join(call, "\n"), "%s", order), "\n")...))
 		}
 	}
 	c := dial(t, s.Addr().String())
 	go io.WriteString(c.nc, input.String())
-	for range orders * (1 + len(wakingCalls)) {
+	for range orders * (1 + len(calls)) {
 		if r := c.reply(); r[0] == '-' {
 			t.Fatalf("a command failed: %q", r)
 		}
 	}
-	// Six of the wakingCalls notify others: XADD, RPUSH, ZADD, EVAL, LPUSH and PUBLISH.
-	if got, want := int(notifications.Load()), orders*6; got != want {
+	if got, want := int(notifications.Load()), orders; got != want {
 		t.Errorf("there were %d notifications of purchase orders, want %d", got, want)
 	}
 }
