@@ -130,9 +130,13 @@ func (m *copyMeter) addLeft(p *flotillav1.CopyProgress) {
 	expansion := m.expansionRatio()
 	// excess is what copies of unknown size have received beyond their estimates.
 	excess := int64(0)
+	// least is what is left without the guess that all copies grow as these do. Unlike that guess, it only falls.
+	least := int64(0)
 	for key, c := range m.openCopies {
 		p.LeftBytes += uint64(max(0, c.expected(expansion)-c.received))
-		if estimate := c.expected(m.finished.ratio()); c.total == 0 && !c.firstPassDone {
+		estimate := c.expected(m.finished.ratio())
+		least += max(0, estimate-c.received)
+		if c.total == 0 && !c.firstPassDone {
 			excess += max(0, c.received-estimate)
 			p.Underestimated = p.Underestimated || c.received > 2*estimate+sizeErrorBytes
 		}
@@ -142,7 +146,9 @@ func (m *copyMeter) addLeft(p *flotillav1.CopyProgress) {
 			p.ReplicasLeft++
 		}
 	}
-	p.Underestimated = p.Underestimated || uint64(excess) > p.LeftBytes
+	if p.Underestimated || uint64(excess) > p.LeftBytes {
+		p.Underestimated, p.LeftBytes = true, uint64(least)
+	}
 }
 
 // expected returns how many bytes the copy will have received at its end, given the bytes that are sent for each stored one.

@@ -23,7 +23,7 @@ func TestTheCopyMeter(t *testing.T) {
 		{"the start", copies{a: {100, 0}, b: {100, 0}, c: {100, 0}}, 0, 300, 0},
 		{"a copy runs", copies{a: {100, 50}, b: {100, 0}, c: {100, 0}}, 50, 250, 50},
 		{"a report is missing", copies{a: {100, 0}, b: {100, 0}, c: {100, 0}}, 50, 250, 25},
-		{"the data was compressed", copies{a: {100, 300}, b: {100, 0}, c: {100, 0}}, 300, 600, 100},
+		{"the data was compressed", copies{a: {100, 300}, b: {100, 0}, c: {100, 0}}, 300, 200, 100},
 		{"one arrives, and one is given up", copies{c: {100, 100}}, 400, 200, 100},
 		{"a copy begins again", copies{c: {100, 10}}, 400, 290, 80},
 		{"it repeats what it had", copies{c: {100, 90}}, 400, 210, 67},

@@ -198,8 +198,9 @@ func (c *Controller) Explain(ctx context.Context, r *flotillav1.ExplainRequest) 
 
 func (c *Controller) explain(ctx context.Context, s *topology.State, r *flotillav1.ExplainRequest) (*planner.Explanation, error) {
 	// As in the status, a node without a report does not respond. Unlike an order, a question does not mark it as down.
+	var reports []nodeResponse
 	observe := func() topology.Observed {
-		reports := c.collect(ctx, s.Map(), new(flotillav1.GetNodeReportRequest))
+		reports = c.collect(ctx, s.Map(), new(flotillav1.GetNodeReportRequest))
 		o := c.observeReports(s, receivedReports(reports))
 		for i := range o.Nodes {
 			n := &o.Nodes[i]
@@ -218,7 +219,15 @@ func (c *Controller) explain(ctx context.Context, s *topology.State, r *flotilla
 		}
 		return planner.ExplainGroup(s, observed, raft.GroupID(subject.Group))
 	case *flotillav1.ExplainRequest_Node:
-		return planner.ExplainNode(s, observe(), raft.NodeID(subject.Node))
+		x, err := planner.ExplainNode(s, observe(), raft.NodeID(subject.Node))
+		for _, r := range receivedReports(reports) {
+			if err == nil && r.NodeId == subject.Node {
+				// A quick restart does not change the state of a node.
+				started := time.Now().UnixMilli() - r.UptimeMs
+				x.Facts = slices.Insert(x.Facts, 1, "its process started at "+topology.TimeText(started/1000*1000))
+			}
+		}
+		return x, err
 	case *flotillav1.ExplainRequest_Decision:
 		return planner.ExplainDecision(s, topology.DecisionID(subject.Decision))
 	}

@@ -20,6 +20,10 @@ func TestOrdersSeeCrashedNodes(t *testing.T) {
 		waitSettled(t, f, 5*time.Second, 4 /* nodes */, 4 /* groups */, 16 /* shards */, 3 /* voters */)
 		victim := nodes[3]
 		id := uint64(victim.controller().self())
+		explainVictim := &flotillav1.ExplainRequest{What: &flotillav1.ExplainRequest_Node{Node: id}}
+		if x, err := nodes[0].controller().Explain(t.Context(), explainVictim); err != nil || !strings.HasPrefix(x.Facts[1], "its process started at ") {
+			t.Errorf("got %v and %v, want the start of the process", x, err)
+		}
 		victim.crash()
 		status, err := nodes[0].controller().GetStatus(t.Context(), new(flotillav1.GetStatusRequest))
 		if err != nil {
@@ -28,7 +32,7 @@ func TestOrdersSeeCrashedNodes(t *testing.T) {
 		if state := status.Nodes[id-1].Node.State; state != "down" {
 			t.Errorf("the status says that the node is %s", state)
 		}
-		explanation, err := nodes[0].controller().Explain(t.Context(), &flotillav1.ExplainRequest{What: &flotillav1.ExplainRequest_Node{Node: id}})
+		explanation, err := nodes[0].controller().Explain(t.Context(), explainVictim)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -170,7 +170,7 @@ func (x *Explanation) addLoad(s *topology.State, p *planner, shard shardmap.Shar
 		}
 	}
 	groupLoad := servedLoad(s, observed)
-	x.addFact("its load is %s; the %s of group %d have %d together (1 is one operation or 4 KiB a second)", loadText(thisShard), phrase.Count(len(s.ShardsOf(observed.ID)), "shard"), observed.ID, groupLoad)
+	x.addFact("its load is %s; the %s of group %d have %d together (1 is one operation or 4 KiB a second; less than a half counts as 0)", loadText(thisShard), phrase.Count(len(s.ShardsOf(observed.ID)), "shard"), observed.ID, groupLoad)
 	x.addFact("its requests use %s of a core", fmt.Sprintf("%.1f %%", 100*float64(thisShard.Cost())/topology.Core))
 }
 

@@ -74,7 +74,7 @@ func (x *Explanation) addSpeed(p *planner, id raft.NodeID) {
 		x.addFact("a distant node leads groups only if it is in the leader-zone, if an operator chooses it, or if no nearer node can")
 	}
 	st := p.observed.Standings[id]
-	if st == nil || len(st.Rivals) == 0 {
+	if st == nil || len(st.Rivals) == 0 || !p.observedNode(id).Alive {
 		return
 	}
 	best := slices.MinFunc(st.Rivals, compareReaches)

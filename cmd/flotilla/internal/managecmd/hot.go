@@ -89,10 +89,13 @@ type hotKeyJSON struct {
 func shardsByLoad(groups []*flotillav1.GroupLoad) []HotShardJSON {
 	shards := make([]HotShardJSON, 0)
 	for _, g := range groups {
-		sum := uint64(0)
+		// The group's requests include those of the shards that have too few to be listed.
+		sum, unlisted := uint64(0), g.RequestsPerS
 		for _, s := range g.Shards {
 			sum += loadOf(s)
+			unlisted -= float64(s.ReadsPerS + s.WritesPerS)
 		}
+		sum += uint64(max(0, unlisted))
 		for _, s := range g.Shards {
 			shards = append(shards, HotShardJSON{Shard: s.Shard, Group: g.Group, ReadsPerS: s.ReadsPerS, WritesPerS: s.WritesPerS, BytesPerS: s.BytesPerS,
 				CostUsPerS: cost.Micros(s.ReadsPerS+s.WritesPerS, s.BytesPerS, s.TimedUsPerS),

@@ -44,3 +44,10 @@ func TestShardsWithoutTimedRequestsRankByTheirFixedCost(t *testing.T) {
 		t.Errorf("got %q, %v; want 90.0%% of a core", out.String(), err)
 	}
 }
+
+func TestTheShareOfAShardCountsUnlistedShards(t *testing.T) {
+	shards := shardsByLoad([]*flotillav1.GroupLoad{{Group: 2, RequestsPerS: 8, Shards: []*flotillav1.ShardLoad{{WritesPerS: 1}}}})
+	if got := shards[0].Share; got != 0.125 {
+		t.Errorf("one of eight requests has a share of %v", got)
+	}
+}
