@@ -26,7 +26,7 @@ function view(state, event) {
 export const named = ({subject, name}) => name ? `${subject} (${name})` : subject;
 
 // by names the user who gave an order.
-const by = ({user}) => user ? `, ordered by the user ${user}` : '';
+const by = ({user}) => user && h('span', {class: 'calm'}, ` by the user ${user}`);
 
 // deed says in words what was done. Any other kind follows its subject as a label, as in "node 3 – set".
 export const deed = kind => deeds[kind] ?? `– ${kind.replaceAll('-', ' ')}`;
@@ -36,7 +36,8 @@ const deeds = {
   birth: 'is being created', 'birth-done': 'was created', 'birth-refused': 'could not be created', 'add-group': 'was added', 'destroy-group': 'was deleted',
   'transfer-leader': 'changes its leader', 'transfer-leader-done': 'changed its leader', 'transfer-leader-refused': 'kept its leader',
   'change-membership': 'changes its replicas', 'change-membership-done': 'changed its replicas', 'change-membership-refused': 'kept its replicas',
-  'node-state': 'changed', register: 'registered', 'drain-node': 'is being drained', 'remove-node': 'was removed',
+  'node-state': 'changed its state', set: 'got a setting', 'prefer-leader': 'got a preferred leader',
+  register: 'registered', 'drain-node': 'is being drained', 'remove-node': 'was removed',
   'damage-found': 'has damaged data', 'damage-repaired': 'was repaired', 'replicas-differ': 'has different data', 'repair-impossible': 'cannot be repaired',
   clear: 'was cleared', 'set-user': 'was set', 'delete-user': 'was deleted', 'enforce-access': 'rights enforced', 'relax-access': 'rights no longer enforced',
 };

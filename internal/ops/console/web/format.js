@@ -38,7 +38,8 @@ export function span(n) {
   return `${Math.floor(s / 86400)} days`;
 }
 
-export const roughly = n => n < 10e3 ? 'a few seconds' : span(n);
+// roughly writes a duration as the headline does.
+export const roughly = n => n < 10e3 ? 'a few seconds' : span(n - n % 10e3);
 
 export const ago = (then, now) => now - then < 1000 ? 'just now' : `${span(now - then)} ago`;
 

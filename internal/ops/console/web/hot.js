@@ -31,11 +31,13 @@ function view(state, {id, load}, most) {
 export function rates(state, shard) {
   const load = state.loads[shard], group = state.shards[shard], few = 'less than 1 request/s';
   if (!load) return isBroken(state.groups[group]) ? 'load unknown' : state.rates[group] ? few : 'no requests';
-  const parts = [load.reads && `${brief(load.reads)} reads/s`, load.writes && `${brief(load.writes)} writes/s`].filter(Boolean);
+  const parts = [load.reads && rate(load.reads, 'read'), load.writes && rate(load.writes, 'write')].filter(Boolean);
   const percent = Math.floor(weight(load) * operationMicros / 1e4);
   if (percent) parts.push(`${percent}% CPU`);
   return parts.join(', ') || few;
 }
+
+const rate = (n, noun) => `${brief(n)} ${noun}${n === 1 ? '' : 's'}/s`;
 
 // keyView shows a hot key. Its name may be anything, so it stands apart from the text around it.
 export const keyView = key => h('p', {class: 'key'},

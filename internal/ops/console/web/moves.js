@@ -8,7 +8,7 @@ import {sign} from './signs.js';
 
 export const shows = ['moves', 'queue', 'nodes', 'health', 'now', 'outdated'];
 
-const endedMax = 50;
+const endedMax = 10; // A long list would keep a finger from scrolling the page.
 
 const titles = {running: 'Running', waiting: 'Waiting', forecast: 'Forecast'};
 
@@ -21,7 +21,8 @@ export function draw(state) {
   show(document.querySelector('#moves .body'),
     (queue.waits ?? []).map(text => h('p', {class: 'calm'}, text)),
     Object.keys(titles).map(stage => stageView(state, stage, copies.filter(copy => copy.stage === stage).sort(troubleFirst))),
-    ended.length > 0 && part('ended', 'Ended', ended.slice(0, endedMax).map(move => endedView(state, move))),
+    ended.length > 0 && part('ended', 'Ended', [ended.slice(0, endedMax).map(move => endedView(state, move)),
+      ended.length > endedMax && h('li', {'data-key': 'more'}, h('p', {class: 'calm'}, 'For earlier ones:'), command('flotilla move list'))]),
     !queue.text && !ended.length && !isUnknown(state, 'queue') && h('p', {class: 'calm'}, 'Shards and replicas move when nodes join or leave, or when a group has far more load than the others.'));
 }
 
@@ -42,7 +43,7 @@ const subject = (kind, id) => h('button', {type: 'button', class: 'subject', 'da
 function copyView(state, copy, position) {
   const isShard = 'shard' in copy, isRunning = copy.stage === 'running', move = isRunning && state.moves[copy.move];
   const level = copy.problem?.level ?? (isRunning ? 'moving' : copy.stage);
-  const facts = [copy.urgency, move ? span(state.now - move.started) : copy.bytes && bytes(copy.bytes)].filter(Boolean);
+  const facts = [copy.urgency, move ? span(state.now - move.started) : copy.bytes && `${bytes(copy.bytes)} on disk`].filter(Boolean);
   const percent = move ? move.percent : copy.received < copy.bytes ? Math.floor(100 * copy.received / copy.bytes) : -1;
   return h('li', {'data-key': isShard ? `shard ${copy.shard}` : `group ${copy.group} ${copy.node ?? `#${position}`}`},
     h('p', {}, sign(level),

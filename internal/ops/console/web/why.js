@@ -47,7 +47,7 @@ async function refresh(subject) {
 function basisOf(state, {kind, id}) {
   const node = state.nodes[id], group = state.groups[kind === 'shard' ? state.shards[id] : id];
   const essence = {node: node?.state, group: group?.leader, shard: state.shards[id]}[kind];
-  const details = {node: [node?.silent, node?.leaders, node?.replicas], group: group?.replicas?.map(({node, role}) => [node, role, state.nodes[node]?.state])}[kind];
+  const details = {node: [node?.silent, node?.usage?.started, node?.leaders, node?.replicas], group: group?.replicas?.map(({node, role}) => [node, role, state.nodes[node]?.state])}[kind];
   const lastEvent = all(state.events).findLast(event => event.subject === `${kind} ${id}`);
   return {essence, details: JSON.stringify([essence, details, lastEvent?.id, Boolean(state.groups[configGroup]?.leader)])};
 }
