@@ -33,7 +33,7 @@ func historyMutants() []*mutant {
 			name:    "history-read-overtakes-the-write-before-it",
 			breaks:  "a read sees the write that precedes it on its connection",
 			changes: in("internal/redis/resp/internal/pipeline/order.go", "case p.started == 0:", "case p.started >= 0:"),
-			killers: by(virtual, "TestPipelinesAgreeWithOneOrder"),
+			killers: by(histories.pkg, "TestPipelinesAgreeWithOneOrder"),
 		},
 	}
 }
