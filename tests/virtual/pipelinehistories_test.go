@@ -105,7 +105,13 @@ func (h *pipelineHistory) send(t *testing.T, c *conn, calls []pipelineCall) (suc
 		lines = append(lines, call.lines...)
 	}
 	began := time.Since(h.began)
-	err := c.send(strings.Join(lines, "\n"))
+	// Often the rest of a pipeline arrives while its first commands are under way.
+	first := min(len(lines), 1+rand.IntN(2*len(lines)))
+	err := c.send(strings.Join(lines[:first], "\n"))
+	if err == nil && first < len(lines) {
+		time.Sleep(100 * time.Microsecond)
+		err = c.send(strings.Join(lines[first:], "\n"))
+	}
 	txns, lastCommitted := make([]cycles.Txn, len(calls)), -1
 	for i, call := range calls {
 		var reply any
