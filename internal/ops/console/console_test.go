@@ -18,6 +18,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -245,6 +246,30 @@ func TestEachPartKnowsItsAge(t *testing.T) {
 			if s = o.poll(t.Context(), s); s.Outdated != step.want {
 				t.Errorf("%s: got %+v, want %+v", step.what, s.Outdated, step.want)
 			}
+		}
+	})
+}
+
+// slowEvents is a cluster whose events take a while to arrive.
+type slowEvents struct {
+	fakeCluster
+	delay time.Duration
+}
+
+func (s *slowEvents) ListEvents(ctx context.Context, r *flotillav1.ListEventsRequest) (*flotillav1.ListEventsResponse, error) {
+	return &flotillav1.ListEventsResponse{Events: []*flotillav1.Event{{Id: r.After + 1}}}, tick.Sleep(ctx, s.delay)
+}
+
+// After a gap, there may be too many events for the usual timeout on a long link.
+func TestTheEventsCatchUp(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		cluster := new(slowEvents)
+		o := newObserver(Options{Cluster: cluster, Copies: cluster, NewObserver: func() Observer { return cluster }, Map: func() *shardmap.Map { return nil }})
+		s := o.poll(t.Context(), new(State))
+		time.Sleep(time.Minute)
+		cluster.delay = time.Second
+		if s = o.poll(t.Context(), s); len(s.Events) != 2 || s.Outdated.Events != 0 {
+			t.Errorf("got the events %v with %+v, want two that are current", s.Events, s.Outdated)
 		}
 	})
 }

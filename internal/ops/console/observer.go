@@ -19,7 +19,7 @@ import (
 const (
 	pollTimeout   = 2 * time.Second
 	eventsTimeout = 500 * time.Millisecond
-	// allEventsTimeout applies to the first request for events, which gets a few thousand.
+	// allEventsTimeout applies to the first request for events, and after a gap. Those can get a few thousand.
 	allEventsTimeout = 1500 * time.Millisecond
 	// outdatedAfter is how long a part that cannot be fetched again still counts as current, so that the page does not
 	// flicker during an election.
@@ -136,7 +136,7 @@ func (o *observer) fetch(ctx context.Context, before *State) (fetched responses)
 	requests.Go(func() {
 		// Without a leader of the config group, these calls block until their deadline, so keep it short.
 		timeout := eventsTimeout
-		if len(before.Events) == 0 {
+		if outdatedSince(o.eventsAt, time.Now()) != 0 {
 			timeout = allEventsTimeout
 		}
 		ctx, cancel := context.WithTimeout(ctx, timeout)
