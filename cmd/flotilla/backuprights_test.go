@@ -138,7 +138,8 @@ func TestARecordWithoutUsersHidesOlderOnes(t *testing.T) {
 		}
 		s.recent.expect("backup users "+s.location, exitFailed, "the users are unknown")
 		s.recent.expect("backup restore --users "+s.location, exitFailed, "the users are unknown")
-		s.recent.expect("backup restore --backup "+r.Name+" "+s.location, exitOK, "which stores none")
+		expectAll(s.t, s.recent.expect("backup restore --backup "+r.Name+" "+s.location, exitFailed, "which stores none"), "add --no-users")
+		s.recent.expect("backup restore --no-users --backup "+r.Name+" "+s.location, exitOK, "which stores none")
 	})
 }
 

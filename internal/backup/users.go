@@ -111,7 +111,7 @@ var ErrUsersDenied = errors.New("the user that makes the backups lacks the right
 func ReadUsers(ctx context.Context, repo *repository.Repository, r *Record) rights.Source {
 	switch {
 	case r.Users == nil:
-		return rights.Source{Err: fmt.Errorf("the newest backup was made by flotilla %s, which stores none", r.Release)}
+		return rights.Source{Err: fmt.Errorf("the newest backup was made by flotilla %s, which stores none", r.Release), MayHaveUsers: true}
 	case r.Users.Unknown:
 		// Only the rules of a user can have refused the request.
 		return rights.Source{Err: ErrUsersDenied, HasUnknownUsers: true, MayHaveEnforced: true}

@@ -28,6 +28,14 @@ var (
 	copyShape   = cluster.Shape{Shards: 8, Groups: 2, Replicas: 1}
 )
 
+// usersFlagsFor returns the flags with which a cluster opens on the backups of a release.
+func usersFlagsFor(r releases.Release) []string {
+	if r.Level < protocol.Level8 {
+		return []string{"--no-users"} // its backups do not say whether it had users
+	}
+	return nil
+}
+
 // TestBackups has an old release make a backup and an archive, and restores both with the current build. It then
 // upgrades the cluster, adds a backup to the same location, and restores that too.
 func TestBackups(t *testing.T) {
@@ -40,7 +48,7 @@ func TestBackups(t *testing.T) {
 		data := newSource(t, old)
 		c := data.c
 		c.withCommandsOf(old, func() { c.MustRun("backup", "create", dir) })
-		data.checkRestore(dir)
+		data.checkRestore(dir, usersFlagsFor(r)...)
 
 		var archive *processes.Process
 		c.withCommandsOf(old, func() { archive = c.StartArchive(dir, "1s") })
@@ -49,7 +57,7 @@ func TestBackups(t *testing.T) {
 		archives.WaitCovers(t, dir, changedAt)
 		archive.Terminate(wait.Deadline)
 		at := backup.TimeText(changedAt.UnixMilli())
-		data.checkRestore(dir, "--at", at)
+		data.checkRestore(dir, append(usersFlagsFor(r), "--at", at)...)
 
 		c.restartAll(syscall.SIGTERM, currentBuild(t))
 		c.finishAndVerify()
@@ -86,7 +94,8 @@ func TestStandby(t *testing.T) {
 		data.change()
 
 		primary.withCommandsOf(old, func() { primary.MustRun("freeze") })
-		if output := standby.MustRun("take-over", dir, "--temp", t.TempDir()); !strings.Contains(output, "No write is lost") {
+		takeOver := append([]string{"take-over", dir, "--temp", t.TempDir()}, usersFlagsFor(r)...)
+		if output := standby.MustRun(takeOver...); !strings.Contains(output, "No write is lost") {
 			t.Errorf("take-over printed %q, want that no write is lost", output)
 		}
 		data.checkCopy(standby)
