@@ -4,15 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 
 	"github.com/flotilla-kv/flotilla/internal/backup"
 	"github.com/flotilla-kv/flotilla/internal/backup/repository"
+	"github.com/flotilla-kv/flotilla/internal/base/mounts"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 )
 
 // OpenLocation opens a location for new backups of a cluster, and initializes it if necessary. Unless isNew is true, it
-// refuses a location without backups at which the cluster has stored some. That is how a share looks while it is not
-// mounted, so nothing is written there.
+// refuses a location without backups if that may be a share that is not mounted, and writes nothing there.
 func OpenLocation(ctx context.Context, cluster *admin.Client, location backup.Location, isNew bool) (*repository.Repository, error) {
 	repo, err := repository.Open(ctx, location.Name, location.Options)
 	if errors.Is(err, repository.ErrNoRepository) {
@@ -23,7 +25,7 @@ func OpenLocation(ctx context.Context, cluster *admin.Client, location backup.Lo
 	}
 	names, err := repo.Names(ctx)
 	if err == nil && len(names) == 0 {
-		err = checkWasNeverUsed(ctx, cluster, location.Name)
+		err = checkIsNew(ctx, cluster, location.Name, os.ReadFile)
 	}
 	if err != nil {
 		return nil, errors.Join(err, repo.Close())
@@ -43,7 +45,7 @@ func createLocation(ctx context.Context, cluster *admin.Client, location backup.
 		err = backup.CheckCanCopy(ctx, nodes, m)
 	}
 	if err == nil && !isNew {
-		err = checkWasNeverUsed(ctx, cluster, location.Name)
+		err = checkIsNew(ctx, cluster, location.Name, os.ReadFile)
 	}
 	if err != nil {
 		return nil, err
@@ -51,11 +53,18 @@ func createLocation(ctx context.Context, cluster *admin.Client, location backup.
 	return repository.Create(ctx, location.Name, location.Options)
 }
 
-// checkWasNeverUsed returns an error if the cluster has stored backups at an empty location, or cannot tell.
-func checkWasNeverUsed(ctx context.Context, cluster *admin.Client, dest string) error {
+// checkIsNew returns an error if an empty location lacks its volume, if the cluster has stored backups there, or if the
+// cluster cannot tell.
+func checkIsNew(ctx context.Context, cluster *admin.Client, dest string, readFile func(path string) ([]byte, error)) error {
 	name, err := repository.LocationName(dest)
 	if err != nil {
 		return err
+	}
+	if filepath.IsAbs(name) {
+		if point := mounts.Missing(readFile, name); point != "" {
+			return fmt.Errorf("nothing was changed: %s has no backups, and /etc/fstab names a volume at %s that is not mounted. "+
+				"Mount it, or remove that line if it is outdated", name, point)
+		}
 	}
 	wasUsed, err := cluster.RemembersLocation(ctx, name)
 	if err != nil {

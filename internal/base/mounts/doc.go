@@ -1,4 +1,5 @@
 // Package mounts reads which file systems a Linux machine has mounted, and which it is meant to mount.
 //
-// It does no I/O: callers pass the contents of /proc/self/mountinfo and /etc/fstab. It skips lines that it cannot parse.
+// It opens no files: callers pass the contents of /proc/self/mountinfo and /etc/fstab, or a function that reads them. It
+// skips lines that it cannot parse.
 package mounts

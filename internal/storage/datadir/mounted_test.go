@@ -34,8 +34,8 @@ func machineWith(t *testing.T, fstab, mountinfo string) vfs.FS {
 func TestANewDirectoryNeedsItsVolume(t *testing.T) {
 	const line, mounted = "UUID=1 /volume ext4 nofail 0 2\n", "21 20 8:2 / /volume rw - ext4 /dev/sdb rw\n"
 	link := filepath.Join(t.TempDir(), "link")
-	target := resolve(t.TempDir())
-	if err := os.Symlink(target, link); err != nil {
+	target, err := filepath.EvalSymlinks(t.TempDir())
+	if err := errors.Join(err, os.Symlink(target, link)); err != nil {
 		t.Fatal(err)
 	}
 	for name, c := range map[string]struct{ dir, fstab, mountinfo, missing string }{
