@@ -5,6 +5,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"os"
@@ -19,11 +20,16 @@ func main() {
 	defer c.Close()
 	_, err = c.Put(ctx, "stock", []byte("10"))
 	check(err)
-	// Both keys change in one step, and only once, even if the client has to retry.
-	sale := c.Txn().Then(client.IncrOp("stock", -3), client.IncrOp("sold", 3))
-	result, err := sale.Commit(ctx)
+	// Keys of any shards change in one step, and only once, even if the client has to retry.
+	_, err = c.Txn().Then(client.IncrOp("stock", -3), client.IncrOp("sold", 3)).Commit(ctx)
 	check(err)
-	fmt.Println(result.Results[0].Number, "in stock; the sale used", result.Shards, "shards")
+	// All reads of a view show one moment, and take no locks.
+	check(c.View(ctx, func(v *client.View) error {
+		stock, stockErr := v.Get(ctx, "stock")
+		sold, soldErr := v.Get(ctx, "sold")
+		fmt.Printf("%s in stock, %s sold\n", stock.Value, sold.Value)
+		return errors.Join(stockErr, soldErr)
+	}))
 }
 
 func check(err error) {
