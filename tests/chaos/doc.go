@@ -39,7 +39,8 @@
 //   - Every increment and every token that was appended to a string or a list
 //     took effect once, and a watch reported it once.
 //   - Transfers between 100 accounts in all shards took effect once and as a
-//     whole, and the total of the accounts never changed.
+//     whole, and the total of the accounts never changed, not even in a view.
+//   - The writes of a Redis pipeline took effect in their order, for another pipeline and for a view.
 //   - After the faults are healed, every shard serves again within two minutes.
 //   - No process ends unless the test ended it, or its disk failed.
 //   - No node uses more than 1 GiB of memory.

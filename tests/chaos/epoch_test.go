@@ -31,6 +31,8 @@ type clients struct {
 	// pause and onSuccess are passed on to the pacer of each client.
 	pause     time.Duration
 	onSuccess func(port)
+	// lacksViews is true below feature level 9, which also lacks the order of pipelines.
+	lacksViews bool
 }
 
 func newClients(c *faultyCluster) *clients {
@@ -72,6 +74,8 @@ type epoch struct {
 	bank     *bank
 	ledger   *ledger
 	follower *follower
+	// staircase is nil if the epoch began below feature level 9.
+	staircase *staircase
 	// etcd is nil if the load has no etcd clients.
 	etcd *etcdLoad
 }
@@ -128,7 +132,24 @@ func beginEpoch(cs *clients, name string, seed uint64) *epoch {
 	if len(cs.etcd) > 0 {
 		e.etcd = beginEtcdLoad(ctx, e, plan)
 	}
+	if !cs.lacksViews {
+		e.beginViewsAndPipelines(ctx)
+	}
 	return e
+}
+
+// beginViewsAndPipelines adds the load that needs feature level 9.
+func (e *epoch) beginViewsAndPipelines(ctx context.Context) {
+	cs := e.clients
+	viewer := viewTeller{goTeller{cs.store}}
+	e.running.Go(func() {
+		e.ledger.open(ctx, cs.store)
+		e.ledger.audit(ctx, viewer, cs.pacer(goPort))
+	})
+	e.staircase = newStaircase(e.name)
+	e.running.Go(func() { e.staircase.write(ctx, cs.redis, cs.pacer(redisPort)) })
+	e.running.Go(func() { e.staircase.watch(ctx, cs.readInPipeline, cs.pacer(redisPort)) })
+	e.running.Go(func() { e.staircase.watch(ctx, viewer.read, cs.pacer(goPort)) })
 }
 
 // checkProgress returns an error until the load has done enough for its checks to be meaningful.
@@ -143,6 +164,11 @@ func (e *epoch) checkProgress() error {
 	defer e.ledger.mu.Unlock()
 	if len(e.ledger.problems) == 0 && (increments < 50 || e.ledger.outcomes.ok == 0 || e.ledger.audits == 0) {
 		return fmt.Errorf("%s: only %d increments, %d transfers and %d sums of the accounts were answered", e.name, increments, e.ledger.outcomes.ok, e.ledger.audits)
+	}
+	if e.staircase != nil {
+		if err := e.staircase.checkProgress(); err != nil {
+			return err
+		}
 	}
 	if e.etcd != nil {
 		return e.etcd.checkProgress()
@@ -181,6 +207,9 @@ func (e *epoch) tally() (sum tally) {
 		sum.addAll(e.counters[i].outcomes)
 		sum.addAll(e.lists[i].outcomes)
 	}
+	if e.staircase != nil {
+		sum.addAll(e.staircase.outcomes)
+	}
 	sum.addAll(e.bank.outcomes)
 	sum.addAll(e.ledger.outcomes)
 	return sum
@@ -198,6 +227,9 @@ func (e *epoch) readBack() (problems []string) {
 	problems = append(problems, e.lists[1].check(ctx, readListWithRetries(e.clients.store))...)
 	if e.etcd != nil {
 		problems = append(problems, e.etcd.counter.check(ctx, e.etcd.read)...)
+	}
+	if e.staircase != nil {
+		problems = append(problems, e.staircase.check()...)
 	}
 	problems = append(problems, e.bank.check(ctx, e.clients.store)...)
 	return append(problems, e.ledger.check(ctx, goTeller{e.clients.store})...)

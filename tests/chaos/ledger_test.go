@@ -265,6 +265,24 @@ func (g goTeller) effect(err error) effect {
 	return goWriter(g).effect(err)
 }
 
+// viewTeller is a goTeller that reads through a view.
+type viewTeller struct{ goTeller }
+
+// read reads the keys one by one, so that only the view keeps them at one moment.
+func (g viewTeller) read(ctx context.Context, keys []string) (values []string, err error) {
+	err = g.View(ctx, func(v *client.View) error {
+		for _, key := range keys {
+			item, err := v.Get(ctx, key)
+			if err != nil && !errors.Is(err, client.ErrNotFound) {
+				return err
+			}
+			values = append(values, string(item.Value))
+		}
+		return nil
+	})
+	return values, err
+}
+
 // redisTeller uses a node's Redis port.
 type redisTeller struct{ *redis.Client }
 

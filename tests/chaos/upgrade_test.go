@@ -20,6 +20,7 @@ func TestUpgrade(t *testing.T) {
 		*networkKind)
 	r := newRunner(t, clusterOptions{nodes: *nodes, binary: release.Binary(t, "chaos")}, replay)
 	r.cluster.Binary = binary // commands use the current build
+	r.clients.lacksViews = true
 	operator, faults, rounds := r.startOperator(seed), newSchedule(seed, *nodes), 0
 	for step := 0; step <= *nodes && !r.failed(); step++ {
 		r.startEpoch()
@@ -53,5 +54,6 @@ func (r *runner) finishUpgrade() {
 		_, err := r.cluster.TryRun(r.t.Context(), "upgrade", "finish")
 		return err
 	}))
+	r.clients.lacksViews = false
 	r.logEvent("upgraded", "", "the feature level has risen")
 }
