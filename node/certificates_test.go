@@ -140,6 +140,50 @@ func TestClientsLoseTheirConnectionsWithTheirTrust(t *testing.T) {
 	})
 }
 
+// TestReplacingTheCAEndsItsConnections takes the steps of docs/reference/security.md beside a client, and beside somebody
+// who has a node's old certificate.
+func TestReplacingTheCAEndsItsConnections(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		s, next := newSecured(t, cl), tlstest.NewCA(t, "next")
+		s.createCluster(3 /* nodes */, 3 /* replicas */, 2 /* groups */)
+		var oldPairs, newPairs []tlstest.Pair
+		for _, n := range cl.Nodes {
+			oldPairs, newPairs = append(oldPairs, s.ca.Node(t, n.Host)), append(newPairs, next.Node(t, n.Host))
+		}
+		stolen := s.dial(s.nodes[0], s.withCerts(oldPairs[1]))
+		succeed(v1.NewClusterClient(stolen).GetStatus(t.Context(), new(v1.GetStatusRequest)))(t)
+
+		install := func(pairs []tlstest.Pair, cas ...*tlstest.CA) {
+			for i, n := range s.nodes {
+				tlstest.Files(n.options.TLS).Write(t, pairs[i], cas...)
+			}
+		}
+		install(oldPairs, s.ca, next)
+		time.Sleep(30 * time.Second)
+		install(newPairs, s.ca, next)
+		time.Sleep(30 * time.Second)
+		if stolen.GetState() != connectivity.Ready {
+			t.Fatal("a connection has ended while its CA is trusted")
+		}
+		config := s.withCerts(next.User(t, "admin"))
+		config.RootCAs = next.Pool()
+		redis := s.redis(s.nodes[0].Addresses().RESP, config)
+		install(newPairs, next)
+		// The nodes' own links have the old certificates too, and must be replaced unnoticed.
+		for i := range 300 {
+			began := time.Now()
+			s.expect(redis, fmt.Sprintf("MSET a%d v b%d v", i, i), "OK")
+			if took := time.Since(began); took > time.Second {
+				t.Errorf("a write took %v", took)
+			}
+			time.Sleep(100 * time.Millisecond)
+		}
+		if stolen.GetState() == connectivity.Ready {
+			t.Error("the connection with a node's certificate has outlived its CA")
+		}
+	})
+}
+
 func TestMetricsNameUsersOnlyToVisitorsOfThePage(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)

@@ -343,14 +343,20 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-expired-client-stays",
 			breaks:  "a client's connection ends with its certificate",
-			changes: in("internal/network/tlsfiles/peers.go", "if p.kind == peerServer || p.isTrusted(s, now) {", "if true {"),
+			changes: in("internal/network/tlsfiles/peers.go", "if p.isTrusted(s, now) {", "if true {"),
 			killers: by(node, "TestClientsLoseTheirConnectionsWithTheirTrust"),
 		},
 		{
 			name:    "guard-expiry-cuts-links",
 			breaks:  "an expiry stops no cluster",
-			changes: in("internal/network/tlsfiles/peers.go", "return p.kind == peerClient || !isNode(p.chains[0][0])", "return true"),
+			changes: in("internal/network/tlsfiles/peers.go", "return !isLink || (canRelink", "return true || !isLink || (canRelink"),
 			killers: by(node, "TestClientsLoseTheirConnectionsWithTheirTrust"),
+		},
+		{
+			name:    "guard-link-outlives-ca",
+			breaks:  "a node's certificate is worthless once its CA is removed",
+			changes: in("internal/network/tlsfiles/peers.go", "(canRelink && ", "(false && canRelink && "),
+			killers: by(node, "TestReplacingTheCAEndsItsConnections"),
 		},
 		{
 			name:    "guard-metrics-name-users",

@@ -16,8 +16,8 @@
 //   - The CA file may have revocation lists. Both ends of a handshake refuse a certificate that a list names, or whose
 //     intermediate CA it names. An outdated list still applies; [Files.ListWarning] reports it.
 //   - If new files revoke the certificate of an established connection, that connection is closed.
-//   - [Files.Watch] closes a client's connection once its certificate has expired, or its CA has left the CA file. It
-//     does not close links between nodes.
+//   - [Files.Watch] closes a connection once its CA has left the CA file, or its certificate has expired. Links between
+//     nodes outlast an expiry, and outlast their CA until [Files.Test] has shown that new ones can replace them.
 //   - If Options.Host is set, a certificate with another common name comes into use only after [Files.Watch] has
 //     registered that name.
 //   - The caller has to limit the duration of a handshake.

@@ -70,7 +70,8 @@ type Files struct {
 
 	peers   peerList
 	current atomic.Pointer[fileSet]
-	changes atomic.Uint64
+	// tested is the last set with which handshakes with all live nodes have succeeded.
+	tested atomic.Pointer[fileSet]
 	// names is the result of Names. It changes only while mu is held.
 	names atomic.Pointer[[]string]
 	// checkedAt is when the files were last checked, in Unix nanoseconds.
@@ -111,6 +112,7 @@ func load(options Options, now func() time.Time) (*Files, error) {
 	}
 	f.peers.setRevocations(&s.revoked)
 	f.current.Store(s)
+	f.tested.Store(s)
 	f.names.Store(&[]string{s.leaf.Subject.CommonName})
 	f.checkedAt.Store(now().UnixNano())
 	return f, nil
@@ -160,7 +162,6 @@ func (f *Files) reload(now time.Time) (hasChanged bool) {
 	f.peers.setRevocations(&s.revoked)
 	previous := f.current.Swap(s)
 	if f.loadError != "" || !previous.equal(s) {
-		f.changes.Add(1)
 		f.logger.Info("now using new TLS files", "serial", s.leaf.SerialNumber.Text(16), "not_after", s.expires.UTC().Format(time.RFC3339),
 			"revoked_certificates", s.revoked.count)
 	}
@@ -219,11 +220,16 @@ func (f *Files) Revoked() (count int, digest uint64) {
 // ListWarning says why revocations may be missing from the lists in use, or returns "".
 func (f *Files) ListWarning() string { return f.latest().listWarning(f.now()) }
 
-// Changes returns how often new files have come into use.
-func (f *Files) Changes() uint64 { return f.changes.Load() }
+// Test calls the function succeeds if new files have come into use since it last returned true. That function reports
+// whether handshakes with all live nodes succeed.
+func (f *Files) Test(succeeds func() bool) {
+	if s := f.current.Load(); s != f.tested.Load() && succeeds() {
+		f.tested.Store(s)
+	}
+}
 
 // Watch checks the files regularly until ctx is done, and logs a warning before they expire. It closes the connections
-// of clients that a handshake would now refuse. It registers the name of a new certificate with the cluster.
+// that are no longer trusted. It registers the name of a new certificate with the cluster.
 func (f *Files) Watch(ctx context.Context, cluster Cluster) {
 	ticker := time.NewTicker(watchInterval)
 	defer ticker.Stop()
@@ -232,7 +238,7 @@ func (f *Files) Watch(ctx context.Context, cluster Cluster) {
 		f.registerWantedName(ctx, cluster)
 		s := f.current.Load()
 		f.warn(s)
-		if closed := f.peers.closeUntrusted(s, f.now(), cluster.IsNode); closed > 0 {
+		if closed := f.peers.closeUntrusted(s, f.now(), cluster.IsNode, s == f.tested.Load()); closed > 0 {
 			f.logger.Warn("closed connections whose certificates have expired, or whose CA is no longer trusted", "connections", closed)
 		}
 		select {

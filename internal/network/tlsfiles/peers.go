@@ -93,14 +93,15 @@ func (l *peerList) closeRevoked() (closed int) {
 	return l.closeIf(func(p *peer) bool { return revoked.check(p.chains) != nil })
 }
 
-// closeUntrusted closes the connections of clients whose certificates have expired or have lost their CA, and returns
-// how many were open. Links between nodes stay, because an expiry would otherwise stop the cluster.
-func (l *peerList) closeUntrusted(s *fileSet, now time.Time, isNode func(*x509.Certificate) bool) (closed int) {
+// closeUntrusted closes the connections whose certificates have lost their CA or have expired, and returns how many were
+// open. Neither may stop the cluster. So links between nodes outlast an expiry, and their CA too unless canRelink is true.
+func (l *peerList) closeUntrusted(s *fileSet, now time.Time, isNode func(*x509.Certificate) bool, canRelink bool) (closed int) {
 	return l.closeIf(func(p *peer) bool {
-		if p.kind == peerServer || p.isTrusted(s, now) {
+		if p.isTrusted(s, now) {
 			return false
 		}
-		return p.kind == peerClient || !isNode(p.chains[0][0])
+		isLink := p.kind == peerServer || (p.kind == peerCaller && isNode(p.chains[0][0]))
+		return !isLink || (canRelink && !slices.ContainsFunc(slices.Concat(p.chains...), s.hasAuthority))
 	})
 }
 

@@ -28,7 +28,9 @@ type fileSet struct {
 	// expires is when the certificate or a CA that it depends on expires, whichever is first.
 	expires time.Time
 	caPEM   []byte
-	revoked revocations
+	// authorities are the certificates in caPEM.
+	authorities []*x509.Certificate
+	revoked     revocations
 	// hasIgnoredLists is true if the file of the certificate has revocation lists, and the CA file has none.
 	hasIgnoredLists bool
 
@@ -41,6 +43,13 @@ type fileSet struct {
 // equal reports whether two sets have the same certificate and CAs.
 func (s *fileSet) equal(other *fileSet) bool {
 	return s.leaf.Equal(other.leaf) && bytes.Equal(s.caPEM, other.caPEM)
+}
+
+// hasAuthority reports whether the CA file has a certificate with the key of c, valid or not.
+func (s *fileSet) hasAuthority(c *x509.Certificate) bool {
+	return slices.ContainsFunc(s.authorities, func(ca *x509.Certificate) bool {
+		return bytes.Equal(ca.RawSubjectPublicKeyInfo, c.RawSubjectPublicKeyInfo)
+	})
 }
 
 func (s *fileSet) stage(now time.Time) lifeStage {
@@ -92,7 +101,7 @@ func readSet(options Options, now time.Time) (*fileSet, error) {
 	if err != nil {
 		return nil, pairError(paths, err)
 	}
-	s := &fileSet{certificate: certificate, leaf: chain[0], caPEM: content[0]}
+	s := &fileSet{certificate: certificate, leaf: chain[0], caPEM: content[0], authorities: authorities}
 	s.hasIgnoredLists = hasMoreLists(content[1], 0) && !hasMoreLists(content[0], 0)
 	// An intermediate CA signs its own list, and may be only in the file of the certificate.
 	s.revoked, err = parseRevocations(content[0], slices.Concat(authorities, chain[1:]))

@@ -28,24 +28,24 @@ type Peers struct {
 	DialOptions func() []grpc.DialOption
 }
 
-// WatchTrust tests new TLS files against the other nodes, until no handshake fails.
-// Established connections outlive a CA, so replacing it in the wrong order would otherwise
-// go unnoticed until they break. The node uses the files anyway, because an operator must
-// be able to drop a stolen CA at once.
+// WatchTrust tests new TLS files against the other nodes, until no handshake fails. Until then, links between nodes outlive
+// their CA, so that replacing it in the wrong order causes a warning instead of an outage. The node uses the files anyway,
+// because an operator must be able to drop a stolen CA at once.
 func (s TLS) WatchTrust(ctx context.Context, peers Peers, logger *slog.Logger) {
-	var testedChanges uint64
 	for tick.Sleep(ctx, TrustCheckEvery) == nil {
-		changes, m := s.Files.Changes(), peers.Map()
-		if changes == testedChanges || m == nil {
+		m := peers.Map()
+		if m == nil {
 			continue
 		}
-		warning := s.findMismatch(ctx, peers, m)
-		if warning == "" {
-			testedChanges = changes
-			s.mismatch.Store(nil)
-		} else if s.mismatch.Swap(&warning) == nil {
-			logger.Warn("the new TLS files do not match those of another node", "problem", warning)
-		}
+		s.Files.Test(func() bool {
+			warning := s.findMismatch(ctx, peers, m)
+			if warning == "" {
+				s.mismatch.Store(nil)
+			} else if s.mismatch.Swap(&warning) == nil {
+				logger.Warn("the new TLS files do not match those of another node", "problem", warning)
+			}
+			return warning == ""
+		})
 	}
 }
 
