@@ -116,7 +116,7 @@ func (m *RestorePoint) plan(records []*backup.Record, owner string, stderr io.Wr
 func planBackup(records []*backup.Record, name string) (*backup.Plan, error) {
 	i := slices.IndexFunc(records, func(r *backup.Record) bool { return r.IsWhole() && r.Name == name })
 	if i < 0 {
-		return nil, fmt.Errorf("there is no backup %q: see flotilla backup list", name)
+		return nil, fmt.Errorf("there is no backup %q: see flotilla backup list. For a time in the archive, use --at", name)
 	}
 	return backup.PlanForMoment(records[i:i+1], records[i].Cut)
 }
