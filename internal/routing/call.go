@@ -45,6 +45,8 @@ type Call struct {
 	internal bool
 	// shard is the shard by which the call is routed and numbered.
 	shard shardmap.ShardID
+	// rivalKeys has the call's keys in Router.rivals.
+	rivalKeys []uint64
 
 	callProgress
 	numbering

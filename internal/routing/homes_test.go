@@ -45,3 +45,30 @@ func TestCommandsOnTheSameKeysHaveOneHome(t *testing.T) {
 	b.now = b.now.Add(time.Minute)
 	complete(expectShard(command(false /* isReadOnly */, 0, 1), 1))
 }
+
+func TestRivalsShareTheHighestHome(t *testing.T) {
+	b := wideBench(t)
+	b.warmUp(3)
+	send := func(what string, want uint64, shards ...shardmap.ShardID) *flotillav1.Request {
+		t.Helper()
+		b.submit(command(false /* isReadOnly */, shards...))
+		q := b.takeRequest(1)
+		if q.Shard != want {
+			t.Fatalf("%s went to shard %d, want %d", what, q.Shard, want)
+		}
+		return q
+	}
+	complete := func(q *flotillav1.Request) { b.answer(q, flotillav1.Code_OK); b.expectSuccess() }
+	first := send("the first command", 3, 3, 0)
+	complete(send("a command on other keys", 2, 1, 2))
+	rival := send("a rival", 3, 1, 0)
+	complete(first)
+	complete(send("the rival of a rival", 3, 2, 1))
+	b.r.routes.group(b.r.routes.owner(3)).forgetLeader()
+	complete(send("a rival whose home has no leader", 2, 2, 0))
+	complete(rival)
+	complete(send("a command without a rival", 1, 1, 0))
+	if len(b.r.rivals) != 0 {
+		t.Errorf("%d keys are left after all calls", len(b.r.rivals))
+	}
+}

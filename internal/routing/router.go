@@ -108,7 +108,8 @@ type Router struct {
 	// spareQueues holds empty queues for reuse.
 	spareQueues []*laneQueue
 	// homes remembers the shards to which Redis commands were redirected, by their first key.
-	homes shardmap.Homes
+	homes  shardmap.Homes
+	rivals rivals
 	// moment is the highest logical timestamp seen so far. Every request carries it.
 	moment int64
 	// ownerCheckAt is when cancelOrphanedReads has to run next. Zero means never.
@@ -144,6 +145,7 @@ func New(options Options) *Router {
 		},
 		links:    make(map[string]*link),
 		inFlight: make(map[uint64]*Call),
+		rivals:   make(rivals),
 	}
 	r.failover = failover{router: r, questions: make(map[uint64]question)}
 	r.bundler = newBundler(r)
@@ -227,6 +229,9 @@ func (r *Router) admit(now time.Time, c *Call) {
 		if !ok {
 			r.refuse(now, c, ReasonInvalid, noShardMessage(uint64(shard), len(r.routes.owners)))
 			return
+		}
+		if c.history.notLocal && kindOf(c.Request) == kindWrite {
+			shard = r.joinRivals(c, shard)
 		}
 	} else {
 		shard, ok = shardOf(c.Request, r.routes.sharding())
@@ -402,6 +407,7 @@ func (r *Router) finish(now time.Time, c *Call, p *flotillav1.Response, f *Failu
 	r.untrack(c)
 	r.timers.remove(c)
 	c.state = stateDone
+	r.leaveRivals(c)
 	if c.party != nil {
 		r.handleStepEnd(now, c, p, f)
 		return

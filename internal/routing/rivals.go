@@ -1,0 +1,71 @@
+package routing
+
+import (
+	"slices"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// Rivals are calls in flight whose Redis commands write across groups, and have a key in common. With the same home they
+// share a batch and a commit. With different homes they abort each other, and a backlog only makes that worse. So a call
+// goes to the home of its rivals if that is higher than its own. Calls that do not overlap keep their homes, which spreads
+// them over the groups.
+
+// rivalKeysMax is how many keys of a call are compared with those of others.
+const rivalKeysMax = 16
+
+// rivals is keyed by the hash of a key.
+type rivals map[uint64]rivalHome
+
+// rivalHome is the highest home of the calls that have used a key since it was last unused.
+type rivalHome struct {
+	shard shardmap.ShardID
+	calls int
+}
+
+// joinRivals returns the home for a call whose own is the given one. The call counts as a rival until leaveRivals.
+func (r *Router) joinRivals(c *Call, home shardmap.ShardID) shardmap.ShardID {
+	r.leaveRivals(c)
+	for _, op := range c.Request.GetOps() {
+		for key := range keyname.CommandKeys(op.GetRun()) {
+			if hash := xxhash.Sum64(key); len(c.rivalKeys) < rivalKeysMax && !slices.Contains(c.rivalKeys, hash) {
+				c.rivalKeys = append(c.rivalKeys, hash)
+			}
+		}
+	}
+	for _, hash := range c.rivalKeys {
+		// The call does not need that group, so it must not wait for one that is down.
+		if h, ok := r.rivals[hash]; ok && r.routes.owner(h.shard) > r.routes.owner(home) && r.routes.hasLeader(h.shard) {
+			home = h.shard
+		}
+	}
+	for _, hash := range c.rivalKeys {
+		h := r.rivals[hash]
+		if h.calls++; h.calls == 1 || r.routes.owner(home) > r.routes.owner(h.shard) || !r.routes.hasLeader(h.shard) {
+			h.shard = home
+		}
+		r.rivals[hash] = h
+	}
+	return home
+}
+
+// leaveRivals does nothing for a call that has not joined any.
+func (r *Router) leaveRivals(c *Call) {
+	for _, hash := range c.rivalKeys {
+		h := r.rivals[hash]
+		h.calls--
+		if r.rivals[hash] = h; h.calls == 0 {
+			delete(r.rivals, hash)
+		}
+	}
+	c.rivalKeys = nil
+}
+
+// hasLeader reports whether the leader of a shard's group is confirmed, and no attempt has failed there since.
+func (r *routes) hasLeader(shard shardmap.ShardID) bool {
+	g := r.group(r.owner(shard))
+	return g != nil && g.isConfirmed
+}

@@ -1,0 +1,67 @@
+package virtual
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+)
+
+// TestAnOutboxRecoversFromABacklog sends payments at a fixed rate, as the users of a service do. All add to one stream,
+// so an outage leaves many waiting for it. The stream is in the lowest group, which is the home of hardly any payment.
+func TestAnOutboxRecoversFromABacklog(t *testing.T) {
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Bootstrap(3, cluster.Shape{Shards: 256, Groups: 6})
+		c.SetDelay(20 * time.Millisecond)
+		stream := "feed"
+		for _, group := c.Locate(stream); group != 2; _, group = c.Locate(stream) {
+			stream += "x"
+		}
+		kv := c.Client()
+		var payments sync.WaitGroup
+		defer payments.Wait()
+		var inFlight atomic.Int64
+		pay := func() {
+			defer inFlight.Add(-1)
+			accounts := rand.Perm(2000)[:2]
+			err := kv.Update(t.Context(), func(tx *client.Tx) error {
+				for _, account := range accounts {
+					key := fmt.Sprint("account-", account)
+					_, _ = tx.Get(key) // A failed read fails the Update.
+					tx.Put(key, nil)
+				}
+				tx.Stream(stream).Add(map[string][]byte{"payment": nil})
+				return nil
+			})
+			if err != nil {
+				t.Error(err)
+			}
+		}
+		// payFor returns the mean number of payments in flight.
+		payFor := func(seconds int64) (mean int64) {
+			const perSecond = 20
+			for range seconds * perSecond {
+				mean += inFlight.Add(1)
+				payments.Go(pay)
+				time.Sleep(time.Second / perSecond)
+			}
+			return mean / (seconds * perSecond)
+		}
+		payFor(2)
+		c.Isolate(0)
+		c.Isolate(1)
+		payFor(4)
+		c.Heal()
+		payFor(8)
+		// A payment takes about half a second. If their homes abort each other, it takes three.
+		if mean := payFor(10); mean > 25 {
+			t.Errorf("%d payments are in flight on average, want about 10", mean)
+		}
+	})
+}
