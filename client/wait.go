@@ -30,11 +30,22 @@ func (c *Client) runOrWait(ctx context.Context, op Op, keyPositions []int, timeo
 	if len(keyPositions) > waitKeysMax {
 		return Reply{}, fmt.Errorf("%w: a command can wait for %d keys, not for %d", ErrInvalid, waitKeysMax, len(keyPositions))
 	}
+	began := time.Now()
 	op, err := c.fixLastIDs(ctx, op)
 	if err != nil {
 		return Reply{}, err
 	}
-	if r, err := c.runWithGrace(ctx, op); err != nil || !r.IsNull() {
+	// run outlasts an outage, as the wait does. A client that has never reached its cluster may have wrong options.
+	run := func() (Reply, error) {
+		for {
+			r, err := c.runWithGrace(ctx, op)
+			isOutage := errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, ErrUnknownOutcome) && c.Map() != nil
+			if !isOutage || ctx.Err() != nil || (timeout > 0 && time.Since(began) >= timeout) {
+				return r, err
+			}
+		}
+	}
+	if r, err := run(); err != nil || !r.IsNull() {
 		return r, err
 	}
 	// Without a timeout the channel stays nil, and never fires.
@@ -67,7 +78,7 @@ func (c *Client) runOrWait(ctx context.Context, op Op, keyPositions []int, timeo
 			if err != nil {
 				return Reply{}, err
 			}
-			if r, err := c.runWithGrace(ctx, op); err != nil || !r.IsNull() {
+			if r, err := run(); err != nil || !r.IsNull() {
 				return r, err
 			}
 		case <-timedOut:

@@ -1,6 +1,8 @@
 package virtual
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"sync"
@@ -63,5 +65,29 @@ func TestAnOutboxRecoversFromABacklog(t *testing.T) {
 		if mean := payFor(10); mean > 25 {
 			t.Errorf("%d payments are in flight on average, want about 10", mean)
 		}
+	})
+}
+
+func TestAConsumerOutlastsAnOutage(t *testing.T) {
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Bootstrap(3, cluster.Shape{Shards: 8, Groups: 1})
+		kv, ctx := c.Client(), t.Context()
+		feed := kv.Stream("feed")
+		id, err := feed.Add(ctx, map[string][]byte{"payment": nil})
+		mustSucceed(t, err)
+		c.Kill(0)
+		c.Kill(1)
+		var consumer sync.WaitGroup
+		defer consumer.Wait()
+		consumer.Go(func() {
+			if entries, err := feed.Read(ctx, "0", 10); err != nil || len(entries) != 1 || entries[0].ID != id {
+				t.Errorf("the consumer got %v and the error %v, want the entry %s", entries, err, id)
+			}
+		})
+		// A command's own timeout still ends it.
+		if _, err := kv.Do(ctx, "XREAD", "BLOCK", 15_000, "STREAMS", "feed", "0"); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("a read with a timeout has the error %v, want that it has timed out", err)
+		}
+		c.Start(0)
 	})
 }
