@@ -69,6 +69,7 @@ func (n *Node) kvOptions() shardkv.Options {
 		},
 		ShardArrived: func(shard shardmap.ShardID, owner shardmap.Assignment) { n.announcer.ShardArrived(shard, owner) },
 
+		ReadTogether:   n.servers.pool.ReadTogether,
 		Pacer:          n.pacer,
 		Machine:        n.pacer.Machine,
 		LacksDiskSpace: func() bool { return n.stores.diskSpace.LacksRoom(n.stores.states) },

@@ -94,6 +94,9 @@ type codedError interface {
 // isPermanent reports whether a retry of the request would be refused too.
 func isPermanent(err error) bool {
 	var c codedError
+	if kind := refusals.Of(err); kind == refusals.Changed || kind == refusals.ViewLost {
+		return false // Another snapshot helps.
+	}
 	return errors.As(err, &c) && (c.Code() == flotillav1.Code_INVALID || c.NoSpace())
 }
 

@@ -49,9 +49,13 @@ func (b *batchRun) fetchKeys(missing [][]byte) {
 		slices.SortFunc(missing, func(a, b []byte) int { return cmp.Compare(s.shardOf(a), s.shardOf(b)) })
 		keysPerRequest = fetchKeysMax
 	}
-	f := &fetch{batch: b, keys: missing, unsent: slices.Collect(slices.Chunk(missing, keysPerRequest))}
+	f := &fetch{batch: b, send: s.options.Send, ticket: b.fences.ticket, keys: missing, unsent: slices.Collect(slices.Chunk(missing, keysPerRequest))}
+	b.MixesSnapshots = b.MixesSnapshots || len(f.unsent) > 1
+	f.start(requestsAtOnce)
+}
+
+func (f *fetch) start(requestsAtOnce int) {
 	f.unanswered = len(f.unsent)
-	b.MixesSnapshots = b.MixesSnapshots || f.unanswered > 1
 	for range min(f.unanswered, requestsAtOnce) {
 		f.sendNext()
 	}
@@ -88,8 +92,12 @@ const fetchesAtOnce = 4
 
 // fetch is a read, in progress, of the keys that a batch needs from other groups.
 type fetch struct {
-	batch *batchRun
-	keys  [][]byte
+	batch  *batchRun
+	send   batches.SendFunc
+	ticket uint64
+	keys   [][]byte
+	// ended is set for a fetch from a snapshot. Such a fetch closes it instead of calling end.
+	ended chan struct{}
 
 	mu sync.Mutex // mu guards the fields below and batch.Fetched.
 	// unsent holds the keys of the requests that were not sent yet.
@@ -100,6 +108,8 @@ type fetch struct {
 	// lacksMemory is true if there is no memory for the fetched values.
 	lacksMemory bool
 	failure     *flotillav1.Response
+	// err is the client's error that has caused failure.
+	err error
 }
 
 // sendNext sends the next request, if there is one.
@@ -112,7 +122,7 @@ func (f *fetch) sendNext() {
 	keys := f.unsent[0]
 	f.unsent = f.unsent[1:]
 	f.mu.Unlock()
-	q := &flotillav1.Request{TimeoutMs: batches.CrossGroupTimeoutMs, Ticket: f.batch.fences.ticket}
+	q := &flotillav1.Request{TimeoutMs: batches.CrossGroupTimeoutMs, Ticket: f.ticket, Spread: f.ended != nil}
 	q.SkipSnapshot = !f.batch.NeedsSnapshot // The commit compares the keys.
 	if q.Ticket != 0 {
 		q.ReplyBytes = batches.FencedBytesMax
@@ -120,13 +130,12 @@ func (f *fetch) sendNext() {
 	for _, key := range keys {
 		q.Ops = append(q.Ops, &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: key, AnyType: true}}})
 	}
-	f.batch.group.server.options.Send(q, func(a *flotillav1.Response, err error) { f.onResponse(keys, a, err) })
+	f.send(q, func(a *flotillav1.Response, err error) { f.onResponse(keys, a, err) })
 }
 
-// onResponse handles a response and sends the next request. After the last response, it runs the batch, or ends it if
-// a read has failed or memory is lacking.
+// onResponse handles a response and sends the next request.
 func (f *fetch) onResponse(keys [][]byte, response *flotillav1.Response, err error) {
-	if f.batch.fences.ticket != 0 && (isPermanent(err) || response.GetNeedBytes() > 0) {
+	if f.ticket != 0 && (isPermanent(err) || response.GetNeedBytes() > 0) {
 		f.repeatWithoutFences()
 		return
 	}
@@ -137,17 +146,27 @@ func (f *fetch) onResponse(keys [][]byte, response *flotillav1.Response, err err
 		f.unanswered -= len(f.unsent)
 		f.unsent = nil
 	}
-	unanswered, failure := f.unanswered, f.failure
+	unanswered := f.unanswered
 	f.mu.Unlock()
 	switch {
 	case unanswered > 0:
 		f.sendNext()
-	case failure == nil && f.lacksMemory:
-		f.batch.waitForMemory()
-	case failure == nil:
-		f.batch.start()
+	case f.ended != nil:
+		close(f.ended)
 	default:
-		f.batch.fail(failure)
+		f.end()
+	}
+}
+
+// end runs the batch, or ends it if a read has failed or memory is lacking.
+func (f *fetch) end() {
+	switch {
+	case f.failure != nil:
+		f.batch.fail(f.failure)
+	case f.lacksMemory:
+		f.batch.waitForMemory()
+	default:
+		f.batch.start()
 	}
 }
 
@@ -174,10 +193,10 @@ func (f *fetch) storeResults(keys [][]byte, response *flotillav1.Response, err e
 		// The values are too large for one response, so split the request.
 		f.unsent = append(f.unsent, keys[:len(keys)/2], keys[len(keys)/2:])
 		f.unanswered += 2
-		f.batch.MixesSnapshots = true
+		f.batch.MixesSnapshots = f.batch.MixesSnapshots || f.ended == nil
 		return
 	case err != nil:
-		f.failure = clientErrorResponse(err)
+		f.failure, f.err = clientErrorResponse(err), err
 		if f.failure.Code == flotillav1.Code_UNKNOWN { // A read has no effect, so it is safe to retry.
 			f.failure.Code = flotillav1.Code_BUSY
 		}

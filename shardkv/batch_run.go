@@ -69,14 +69,33 @@ func (b *batchRun) run() {
 		return
 	}
 	b.IsImport = g.machine.closedState().Reason == machine.ForImport
+	if len(b.Programs) == 1 && b.Programs[0].ReadsSnapshot {
+		b.runOnSnapshot()
+		return
+	}
 	if b.IsImport && b.CrossesGroups() && b.Fetched == nil {
 		b.catchUp()
 	}
 	if b.CrossesGroups() && b.Fetched == nil && b.fetch() {
 		return
 	}
+	result, keys := b.compute(g.programTime)
+	b.interrupt(result.Unfinished)
+	if !result.LacksKeys || !b.ShouldFetchAndRerun(&result, b.withRetries(result.DonePrograms), keys, b.lock) {
+		b.commit(result, keys.basis)
+		return
+	}
+	b.Programs = b.rewindPrograms(result.DonePrograms)
+	if !b.fetch() {
+		b.start()
+	}
+}
+
+// compute runs the programs once, at the time that the function now returns.
+func (b *batchRun) compute(now func() int64) (batches.Result, *batchKeys) {
+	g := b.group
 	endTurn := b.awaitTurn()
-	keys := &batchKeys{server: g.server, batch: b, now: g.programTime(), reader: g.replica.NewReader()}
+	keys := &batchKeys{server: g.server, batch: b, now: now(), reader: g.replica.NewReader()}
 	keys.basis = machine.NewBasis(g.machine.owned.applied())
 	b.FirstBatchAt = g.firstBatchTime(keys.now)
 	for _, p := range b.Programs {
@@ -89,19 +108,18 @@ func (b *batchRun) run() {
 	result := b.Run(g.server.interpreter, keys, keys.now)
 	keys.reader.Close()
 	endTurn()
-	b.interrupt(result.Unfinished)
+	return result, keys
+}
+
+// commit ends the batch with the programs that are done.
+func (b *batchRun) commit(result batches.Result, basis machine.Basis) {
 	switch {
-	case result.LacksKeys && b.ShouldFetchAndRerun(&result, b.withRetries(result.DonePrograms), keys, b.lock):
-		b.Programs = b.rewindPrograms(result.DonePrograms)
-		if !b.fetch() {
-			b.start()
-		}
 	case b.isPermanentlyRefused(result.DonePrograms):
 		b.commitLocally(new(machine.ProgramBatch), result.DonePrograms) // Propose nothing. During an import the group would refuse an entry without one of the import's sessions.
 	case len(result.DonePrograms) > 0 && (b.Fetched != nil || len(rangesOf(result.DonePrograms)) > 0):
 		b.commitAcross(result.Entry, result.DonePrograms)
 	default:
-		result.Entry.Basis = keys.basis
+		result.Entry.Basis = basis
 		b.commitLocally(result.Entry, result.DonePrograms)
 	}
 }

@@ -51,7 +51,7 @@
 //	forward.go     passes a request of KV.Do that names no group to the node's client instead
 //	step.go        steps the leader.Group, and performs the effects that it returns
 //	batch_run.go   runs a batch of programs; batch_fetch.go and batch_across.go handle keys of other groups
-//	batch_list.go  lists keys for KEYS and SCAN in scripts and transactions
+//	batch_list.go  lists keys in scripts and transactions; batch_snapshot.go runs those on one snapshot
 //	pieces.go      divides a large command into several log entries
 //	read.go        gets a read its index and a view, and carries out its outcome
 //	answers.go     converts the state machine's result to a response

@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearlog"
 	"github.com/flotilla-kv/flotilla/internal/keys/cursors"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/snapshot"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
@@ -58,6 +59,10 @@ type Options struct {
 	// Send lets the node's client carry out a request, on any node. It calls done once, from
 	// any goroutine. If Send is nil, transactions on several shards are refused.
 	Send func(q *flotillav1.Request, done func(*flotillav1.Response, error))
+	// ReadTogether has the node's client call the function read, until all its requests have seen one snapshot; see
+	// nodeapi.Lane.ReadTogether. It blocks, so a Manual server must have none. If it is nil, Redis commands in scripts and
+	// transactions list each shard at another time.
+	ReadTogether func(timeout time.Duration, scope snapshot.Scope, read func(*snapshot.Snapshot) error) error
 	// Forward carries out a request that names no group, with the rights of a node; see nodeapi.Forward. Unlike
 	// the other functions, it blocks. If it is nil, such requests are refused. A Manual server must have none.
 	Forward func(context.Context, *flotillav1.Request) *flotillav1.Response

@@ -132,6 +132,24 @@ func scanMutants() []*mutant {
 			killers: by(virtual, "TestTheStepsOfAScriptTellNothingAboutHiddenKeys"),
 		},
 		{
+			name:    "program-lists-without-a-snapshot",
+			breaks:  "a script or transaction lists and reads keys as of one moment",
+			changes: in("shardkv/batch_list.go", "s.options.ReadTogether != nil &&", "false &&"),
+			killers: by(virtual, "TestListingsInProgramsSeeOneMoment"),
+		},
+		{
+			name:    "program-reads-its-own-group-at-another-time",
+			breaks:  "a program that lists keys reads those of its own group from the snapshot too",
+			changes: in("shardkv/internal/batches/batch.go", "x.program != nil && x.program.ReadsSnapshot", "false"),
+			killers: by(virtual, "TestAListingAgreesWithOtherReads"),
+		},
+		{
+			name:    "program-reads-pages-without-a-view",
+			breaks:  "the pages that a program reads are of the moment of its listing",
+			changes: in("shardkv/batch_snapshot.go", "if !at.IsView &&", "if false &&"),
+			killers: by(virtual, "TestAListingAgreesWithPages"),
+		},
+		{
 			name:    "collection-cursor-stays-long",
 			breaks:  "the cursors of collections have 31 bits",
 			changes: in("internal/redis/commands/scan.go", "keyspace.ShortCursor(cursor)", "cursor"),

@@ -61,9 +61,13 @@ func ScanKeys(s *Space, prefix []byte, cursor uint64, count int, matches func(na
 // UnlistedStep returns the step for which Space.Unlisted is true, or nil if the program needs all keys of the prefix.
 func UnlistedStep(s *Space) *Step { return s.unlistedStep }
 
+// TrustListings says that the source's listings and keys are of one moment. The space then does not load a key just because
+// it is listed, and the results do not depend on it.
+func TrustListings(s *Space) { s.trustsListings = true }
+
 // Keys returns the keys in the selected database that have the prefix, satisfy the function matches, and are shown by
-// the guard. They are in no particular order. It may miss a key that another client creates concurrently. A concurrent
-// deletion is detected at commit, because the results depend on the existence of each returned key.
+// the guard. They are in no particular order. It misses keys that were created after the source's listing. The results
+// depend on the existence of each returned key, except after TrustListings.
 func (s *Space) Keys(prefix []byte, matches func(name []byte) bool) []*Key {
 	return s.list(keyname.InDatabase(s.db, prefix), s.shown(matches))
 }
@@ -119,7 +123,7 @@ func (s *Space) keysOf(page NamePage, prefix []byte, matches func(name []byte) b
 		}
 		k := s.Stored(name)
 		seen[k] = struct{}{}
-		if k.IsPresent() {
+		if (s.trustsListings && !k.isLoaded) || k.IsPresent() {
 			keys = append(keys, k)
 		}
 		if s.Exhausted() {

@@ -100,6 +100,8 @@ type Space struct {
 	tornKey *Key
 	// unlistedPrefix is a prefix whose keys the current program needs and the source has not listed yet; see Unlisted.
 	unlistedPrefix []byte
+	// trustsListings is set by TrustListings.
+	trustsListings bool
 	// unlistedStep is set if the program needs only one step of SCAN with that prefix.
 	unlistedStep *Step
 

@@ -16,6 +16,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/flow/admit"
+	"github.com/flotilla-kv/flotilla/internal/keys/snapshot"
 	"github.com/flotilla-kv/flotilla/internal/routing/nodeapi"
 	"github.com/flotilla-kv/flotilla/node/internal/clusterview"
 	"github.com/flotilla-kv/flotilla/node/internal/relay"
@@ -160,6 +161,17 @@ func (p *Pool) Send(q *flotillav1.Request, done func(*flotillav1.Response, error
 		return
 	}
 	done(nil, errStarting)
+}
+
+// ReadTogether is nodeapi.Lane.ReadTogether for the requests of Send.
+func (p *Pool) ReadTogether(timeout time.Duration, scope snapshot.Scope, read func(*snapshot.Snapshot) error) error {
+	c := p.first.Load()
+	if c == nil {
+		return errStarting
+	}
+	lane := nodeapi.NewLane(c)
+	lane.SetSerial()
+	return lane.ReadTogether(timeout, scope, read)
 }
 
 // Forward carries out the request of a gRPC client that names no group; see nodeapi.Forward.

@@ -206,6 +206,11 @@ func (b *Batch) prepare(env *Env, keys Keys) {
 	if b.IsImport || areAllChecked {
 		env.Space.ExpectScattered()
 	}
+	// Only a script can choose its writes by a listing. It also needs the listed keys, because without them it may stop at
+	// the first that it reads, and take a run for each.
+	if len(b.Programs) == 1 && b.Programs[0].ReadsSnapshot && !b.Programs[0].hasScript() {
+		keyspace.TrustListings(env.Space)
+	}
 }
 
 // postpone defers programs to the next batch.
@@ -273,6 +278,9 @@ type source struct {
 func (x *source) Load(name []byte) (keyspace.Stored, bool, error) {
 	if stored, exists := x.batch.Fetched[string(name)]; exists || !IsKey(name) {
 		return stored, true, nil
+	}
+	if x.program != nil && x.program.ReadsSnapshot {
+		return keyspace.Stored{}, false, nil
 	}
 	stored, outcome, err := x.keys.Read(name)
 	x.readLocally = true
@@ -371,6 +379,9 @@ func (x *source) diagnose(p *Program, space *keyspace.Space) UnfinishedProgram {
 	}
 	for _, name := range space.Missing() {
 		p.AddKey(name)
+		if p.ReadsSnapshot {
+			continue
+		}
 		switch x.blockedKeys[string(name)] {
 		case KeyBusy:
 			continue
@@ -382,7 +393,7 @@ func (x *source) diagnose(p *Program, space *keyspace.Space) UnfinishedProgram {
 		}
 		p.CrossesGroups = true
 	}
-	if p.CrossesGroups {
+	if p.CrossesGroups && (!p.ReadsSnapshot || len(space.Missing()) == 0) {
 		x.batch.noteLackingKeys(p)
 		return UnfinishedProgram{Program: p, Reason: UsesOtherGroups}
 	}

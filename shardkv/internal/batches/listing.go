@@ -3,101 +3,130 @@ package batches
 import (
 	"errors"
 	"fmt"
-	"sync"
-	"sync/atomic"
+	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// If a script calls KEYS or SCAN, the leader lists the keys of all shards, and runs the script again. Shards are listed
-// at different times, but all of them after the script was sent. If the keys are too many, SCAN takes steps; see scans.go.
+// If a program calls KEYS or SCAN, the leader lists the keys of all shards, and runs the program again. If the keys are too
+// many, SCAN takes steps; see scans.go.
 
 const (
 	// listedKeysMax limits the keys in a listing. A script that deletes them needs a compare and an operation for each.
 	listedKeysMax = limits.RequestOpsMax / 2
 	// ListingsMax limits the listings of one program.
 	ListingsMax = 16
-	// concurrentScansMax is the number of shards that are scanned concurrently.
+	// concurrentScansMax limits the requests in flight for a listing.
 	concurrentScansMax = 64
 )
+
+// ErrTooManyKeys ends a listing.
+var ErrTooManyKeys = fmt.Errorf("a script cannot list more than %d keys", listedKeysMax)
 
 // SendFunc is a function that sends a request through the node's client, which routes it to the right node.
 type SendFunc = func(*flotillav1.Request, func(*flotillav1.Response, error))
 
 // listing collects the names of all keys with a prefix.
 type listing struct {
-	send       SendFunc
-	shardCount int
-	prefix     []byte
-	// inFlight counts the scans that have not finished.
-	inFlight atomic.Int64
-	done     func(names [][]byte, failure *flotillav1.Response)
-
-	// mu guards the fields below.
-	mu sync.Mutex
-	// nextShard is the next shard to scan.
-	nextShard int
-	names     [][]byte
-	failure   *flotillav1.Response
+	send     SendFunc
+	shardMap *shardmap.Map
+	prefix   []byte
+	done     func(error)
+	unsent   []scanTask
+	names    [][]byte
 }
 
-// ListKeys scans all shards for the keys with a prefix. It calls the function done exactly once; failure is nil on success.
-func ListKeys(send SendFunc, shardCount int, prefix []byte, done func(names [][]byte, failure *flotillav1.Response)) {
-	initialScans := min(shardCount, concurrentScansMax)
-	l := &listing{send: send, shardCount: shardCount, prefix: prefix, nextShard: initialScans, done: done}
-	l.inFlight.Store(int64(initialScans))
-	for shard := range initialScans {
-		l.scanPage(shard, nil)
+// scanTask is a run of shards, or one shard and the name at which its scan continues.
+type scanTask struct {
+	run   []uint32
+	start []byte
+}
+
+// List scans all shards for the keys with a prefix, and keeps them for the program's next runs. It calls the function done
+// exactly once.
+func (p *Program) List(send SendFunc, m *shardmap.Map, prefix []byte, done func(error)) {
+	l := &listing{send: send, shardMap: m, prefix: prefix}
+	l.done = func(err error) {
+		if p.Listings == nil {
+			p.Listings = make(map[string][][]byte)
+		}
+		if err == nil {
+			p.Listings[string(prefix)] = l.names
+		}
+		done(err)
+	}
+	l.addShards(shardscan.SortByGroup(m, 0, len(m.Shards)))
+	l.sendRound()
+}
+
+func (l *listing) addShards(shards []uint32) {
+	for _, run := range shardscan.Runs(l.shardMap, shards) {
+		l.unsent = append(l.unsent, scanTask{run: run})
 	}
 }
 
-// scanPage scans one page of a shard, and then continues with the next page or shard.
-func (l *listing) scanPage(shard int, start []byte) {
-	scan := &flotillav1.Scan{Start: start, Prefix: l.prefix, KeysOnly: true}
-	q := &flotillav1.Request{Shard: uint64(shard), TimeoutMs: CrossGroupTimeoutMs, Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: scan}}}}
-	l.send(q, func(a *flotillav1.Response, err error) {
-		nextShard, start, hasMore := l.addPage(shard, a, err)
-		switch {
-		case hasMore:
-			l.scanPage(nextShard, start)
-		case l.inFlight.Add(-1) == 0:
-			l.done(l.names, l.failure)
+func (l *listing) sendRound() {
+	tasks := l.unsent[:min(len(l.unsent), concurrentScansMax)]
+	l.unsent = l.unsent[len(tasks):]
+	requests := make([]*flotillav1.Request, len(tasks))
+	for i, t := range tasks {
+		op := &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: t.start, Prefix: l.prefix, KeysOnly: true}}}
+		requests[i] = shardscan.AddRun(&flotillav1.Request{Ops: []*flotillav1.Op{op}}, t.run, 0 /* keysMax */)
+	}
+	sendAll(l.send, requests, func(responses []*flotillav1.Response, err error) {
+		for i := 0; i < len(tasks) && err == nil; i++ {
+			err = l.addPages(tasks[i].run, responses[i])
 		}
+		if err != nil || len(l.unsent) == 0 {
+			l.done(err)
+			return
+		}
+		l.sendRound()
 	})
 }
 
-// addPage adds the names of a page, and returns what to ask for next.
-func (l *listing) addPage(shard int, a *flotillav1.Response, err error) (nextShard int, start []byte, hasMore bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if err == nil && len(a.GetResults()) != 1 {
-		err = errors.New("the answer does not fit the request")
+// addPages adds the names of a response, and tasks for what it has left out.
+func (l *listing) addPages(run []uint32, r *flotillav1.Response) error {
+	pages, scannedShards, err := shardscan.SplitResponse(run, r)
+	for _, page := range pages {
+		for _, pair := range page.GetPairs() {
+			l.names = append(l.names, pair.GetKey())
+		}
+		if next := page.GetNext(); len(next) > 0 {
+			l.unsent = append(l.unsent, scanTask{run[page.Index:][:1], next})
+		}
 	}
-	if err != nil {
-		l.failure = listingFailed(err)
-	}
-	if l.failure != nil {
-		return 0, nil, false
-	}
-	for _, pair := range a.Results[0].GetPairs() {
-		l.names = append(l.names, pair.GetKey())
-	}
+	l.addShards(run[scannedShards:])
 	if len(l.names) > listedKeysMax {
-		l.failure = &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: fmt.Sprintf("a script cannot list more than %d keys", listedKeysMax)}
-		return 0, nil, false
+		return ErrTooManyKeys
 	}
-	start = a.Results[0].GetNext()
-	if len(start) > 0 {
-		return shard, start, true
-	}
-	if l.nextShard == l.shardCount {
-		return 0, nil, false
-	}
-	l.nextShard++
-	return l.nextShard - 1, nil, true
+	return err
 }
 
-func listingFailed(err error) *flotillav1.Response {
+// ListingFailed returns the response to a program whose keys could not be listed.
+func ListingFailed(err error) *flotillav1.Response {
+	if errors.Is(err, ErrTooManyKeys) {
+		return &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: err.Error()}
+	}
 	return &flotillav1.Response{Code: flotillav1.Code_BUSY, Message: fmt.Sprintf("listing the keys: %v", err)}
+}
+
+func (p *Program) hasScript() bool {
+	return slices.ContainsFunc(p.Commands, func(c Command) bool { return c.isScript() })
+}
+
+// PrepareCommit completes the result of a run on a snapshot. If the commit needs a higher group as its home, the
+// program becomes unfinished.
+func (r *Result) PrepareCommit(keys Keys) {
+	if len(r.DonePrograms) == 0 || len(r.DonePrograms[0].changes) == 0 {
+		return
+	}
+	p := r.DonePrograms[0]
+	if slices.ContainsFunc(r.Entry.Parts, func(part machine.TxnPart) bool { return keys.IsInHigherGroup(part.Shard) }) {
+		r.DonePrograms, r.Unfinished = nil, []UnfinishedProgram{{Program: p, Reason: UsesOtherGroups}}
+	}
 }

@@ -7,9 +7,10 @@ import (
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestListing lists shards that have two pages each.
+// TestListing lists shards that have two pages each. The node scans only the first shard of each run.
 func TestListing(t *testing.T) {
 	const shards = 2*concurrentScansMax + 1
 	page := func(q *flotillav1.Request, nameCount int) *flotillav1.Response {
@@ -41,18 +42,17 @@ func TestListing(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			calls, seen := 0, make(map[string]bool)
 			send := func(q *flotillav1.Request, done func(*flotillav1.Response, error)) { done(test.send(q)) }
-			ListKeys(send, shards, []byte("page:"), func(names [][]byte, failure *flotillav1.Response) {
+			p := new(Program)
+			p.List(send, &shardmap.Map{Shards: make([]shardmap.Assignment, shards)}, []byte("page:"), func(err error) {
 				calls++
-				for _, name := range names {
-					seen[string(name)] = true
-				}
-				failedNeedlessly := test.wantError == "" && failure != nil
-				if failedNeedlessly || !strings.Contains(failure.GetMessage(), test.wantError) {
-					t.Errorf("the listing failed with %v, want the error %q", failure, test.wantError)
+				if (err == nil) != (test.wantError == "") || !strings.Contains(fmt.Sprint(err), test.wantError) {
+					t.Errorf("the listing failed with %v, want the error %q", err, test.wantError)
 				}
 			})
-			hasWrongNames := test.wantError == "" && len(seen) != test.wantNames
-			if calls != 1 || hasWrongNames {
+			for _, name := range p.Listings["page:"] {
+				seen[string(name)] = true
+			}
+			if calls != 1 || len(seen) != test.wantNames {
 				t.Errorf("%d answers with %d names, want 1 with %d", calls, len(seen), test.wantNames)
 			}
 		})

@@ -141,7 +141,7 @@ func (p *Program) ShrinkScans() bool {
 	}
 	s.exceedsCount = false
 	clear(s.pages)
-	p.Listings = nil
+	p.Listings, p.ReadsSnapshot = nil, false
 	p.MissingMemoryBytes = 0
 	p.ForgetKeys(s.ownKeys)
 	return true
@@ -160,7 +160,7 @@ func RunWalk(send SendFunc, m *shardmap.Map, w *shardscan.Walk, done func(failur
 			err = w.Add(responses)
 		}
 		if err != nil {
-			done(listingFailed(err))
+			done(ListingFailed(err))
 			return
 		}
 		RunWalk(send, m, w, done)

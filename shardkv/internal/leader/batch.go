@@ -368,7 +368,7 @@ func (g *Group) endBatch(b *Batch) {
 		if !p.Request.setState(waiting) {
 			continue
 		}
-		if p.ConflictCount >= conflictsBeforeFence {
+		if p.ConflictCount >= conflictsBeforeFence && !p.ReadsSnapshot {
 			g.addFence(p)
 		}
 		g.queueProgram(p.Request, true /* isRetry */)

@@ -31,6 +31,10 @@ type Program struct {
 	IsDivisible bool
 	// MustRunAlone is true if the program must not share a batch.
 	MustRunAlone bool
+	// ReadsSnapshot is true if the program has asked for a listing, and so reads all its keys from one snapshot, even those
+	// of this group. It must run alone. It gets no fence that outlasts a batch, because its snapshot may have to wait for a
+	// transaction that the fence holds back.
+	ReadsSnapshot bool
 	// Ranges has the compares of spans, each in a part of its own. Only the commit evaluates them, as a transaction. Such a
 	// program must run alone, because the commit does not see what earlier programs of its batch write.
 	Ranges []machine.TxnPart
