@@ -38,12 +38,7 @@ func (b *batchRun) commitAcross(entry *machine.ProgramBatch, finished []*batches
 	default:
 		b.CompareContents(entry)
 		b.beginCommit(finished)
-		q := toTxnRequest(entry)
-		for _, part := range ranges {
-			c := part.Compares[0]
-			bounds := &flotillav1.Compare_Range{Shard: uint64(part.Shard), Start: c.Span.Start, End: c.Span.End, Prefix: c.Span.Prefix}
-			q.Compares = append(q.Compares, &flotillav1.Compare{Target: flotillav1.Compare_COUNT, Range: bounds, Version: c.Version})
-		}
+		q := toTxnRequest(&machine.ProgramBatch{Parts: slices.Concat(entry.Parts, ranges), Programs: entry.Programs})
 		q.Ticket = b.fences.ticketFor(b.group.server, entry)
 		b.group.server.options.Send(q, func(a *flotillav1.Response, err error) {
 			b.cacheRemoteKeys(err == nil && a.GetCompared())
@@ -127,6 +122,11 @@ func toTxnRequest(entry *machine.ProgramBatch) *flotillav1.Request {
 	q, bytes := new(flotillav1.Request), 0
 	for _, part := range entry.Parts {
 		for _, c := range part.Compares {
+			if c.Span != nil {
+				bounds := &flotillav1.Compare_Range{Shard: uint64(part.Shard), Start: c.Span.Start, End: c.Span.End, Prefix: c.Span.Prefix}
+				q.Compares = append(q.Compares, &flotillav1.Compare{Target: flotillav1.Compare_COUNT, Range: bounds, Version: c.Version})
+				continue
+			}
 			q.Compares = append(q.Compares, &flotillav1.Compare{Target: flotillav1.Compare_Target(c.Target), Key: c.Key, Version: c.Version, Value: c.Value})
 			bytes += opBytes + len(c.Key)
 		}

@@ -16,7 +16,7 @@ import (
 
 // From feature level 9 on, a program that lists keys runs alone, and reads its listings and its keys from one snapshot. If
 // it changes nothing, nothing is compared, so no writer can make it fail. Otherwise its commit compares the keys that it has
-// read, as for any program.
+// read, as for any program, and some of its listings; see batches.Result.PrepareCommit.
 
 // runOnSnapshot runs and commits a batch whose only program has ReadsSnapshot.
 func (b *batchRun) runOnSnapshot() {
@@ -62,7 +62,7 @@ func (b *batchRun) runAt(at *snapshot.Snapshot) (none batches.Result, err error)
 		}
 		result, keys := b.compute(func() int64 { return now })
 		if !result.LacksKeys {
-			result.PrepareCommit(keys)
+			result.PrepareCommit(keys, len(at.Map.Shards))
 			return result, nil
 		}
 		u := result.Unfinished[0]

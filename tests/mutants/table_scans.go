@@ -150,6 +150,12 @@ func scanMutants() []*mutant {
 			killers: by(virtual, "TestAListingAgreesWithPages"),
 		},
 		{
+			name:    "grown-listing-is-not-compared",
+			breaks:  "scripts that count the keys of a prefix and add one keep their quota",
+			changes: in("shardkv/internal/batches/listing.go", "!p.grows(prefix)", "true"),
+			killers: by(virtual, "TestScriptsKeepAQuota"),
+		},
+		{
 			name:    "collection-cursor-stays-long",
 			breaks:  "the cursors of collections have 31 bits",
 			changes: in("internal/redis/commands/scan.go", "keyspace.ShortCursor(cursor)", "cursor"),

@@ -233,3 +233,23 @@ func TestListingsDoNotStarve(t *testing.T) {
 		}
 	})
 }
+
+// TestScriptsKeepAQuota has many scripts create a key if they find fewer than three.
+func TestScriptsKeepAQuota(t *testing.T) {
+	withSkewedGroups(t, func(t *testing.T, c *nodetest.Cluster, _ *client.Client) {
+		kv := c.Client()
+		const take = `if #redis.call('KEYS', 'seat*') < 3 then redis.call('SET', KEYS[1], 1) end return 0`
+		var taking sync.WaitGroup
+		for i := range 16 {
+			taking.Go(func() {
+				if _, err := kv.Do(t.Context(), "EVAL", take, 1, fmt.Sprint("seat", i)); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		taking.Wait()
+		if n := countKeys(t, kv, "seat"); n != 3 {
+			t.Errorf("%d seats are taken, want 3", n)
+		}
+	})
+}

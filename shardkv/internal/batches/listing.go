@@ -3,9 +3,12 @@ package batches
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
 	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -121,12 +124,60 @@ func (p *Program) hasScript() bool {
 
 // PrepareCommit completes the result of a run on a snapshot. If the commit needs a higher group as its home, the
 // program becomes unfinished.
-func (r *Result) PrepareCommit(keys Keys) {
+func (r *Result) PrepareCommit(keys Keys, shardCount int) {
 	if len(r.DonePrograms) == 0 || len(r.DonePrograms[0].changes) == 0 {
 		return
 	}
 	p := r.DonePrograms[0]
-	if slices.ContainsFunc(r.Entry.Parts, func(part machine.TxnPart) bool { return keys.IsInHigherGroup(part.Shard) }) {
+	r.Entry.Parts = append(r.Entry.Parts, p.grownRanges(keys, shardCount)...)
+	p.ComparedShards = nil
+	for _, part := range r.Entry.Parts {
+		p.ComparedShards = append(p.ComparedShards, part.Shard)
+	}
+	if slices.ContainsFunc(p.ComparedShards, keys.IsInHigherGroup) {
 		r.DonePrograms, r.Unfinished = nil, []UnfinishedProgram{{Program: p, Reason: UsesOtherGroups}}
 	}
+}
+
+// grownRanges returns compares that hold while some of a program's listings are current. These are the listings to which a
+// script has added more keys than it has removed, as one does that enforces a quota. If all listings were compared, or that
+// of a whole database, other clients could make any such program fail for ever by creating keys.
+func (p *Program) grownRanges(keys Keys, shardCount int) (parts []machine.TxnPart) {
+	if !p.hasScript() {
+		return nil
+	}
+	keyCount := 0
+	for _, prefix := range slices.Sorted(maps.Keys(p.Listings)) {
+		names := p.Listings[prefix]
+		fits := keyCount+len(names) <= limits.RangeKeysMax && len(parts)+shardCount <= limits.RangesMax
+		if _, inDatabase := keyname.Split([]byte(prefix)); len(inDatabase) == 0 || !fits || !p.grows(prefix) {
+			continue
+		}
+		keyCount += len(names)
+		exist := make([][]machine.Compare, shardCount)
+		for _, name := range names {
+			exist[keys.Shard(name)] = append(exist[keys.Shard(name)], machine.Exists(name))
+		}
+		for shard, compares := range exist {
+			count := machine.CountIs(machine.Span{Prefix: []byte(prefix)}, uint64(len(compares)))
+			parts = append(parts, machine.TxnPart{Shard: shardmap.ShardID(shard), Compares: append(compares, count)})
+		}
+	}
+	return parts
+}
+
+// grows reports whether the program's changes leave more keys with a prefix than its listing has.
+func (p *Program) grows(prefix string) bool {
+	names := make(map[string]bool)
+	for _, name := range p.Listings[prefix] {
+		names[string(name)] = true
+	}
+	for i := range p.changes {
+		if c := &p.changes[i]; c.Deleted {
+			delete(names, string(c.Key))
+		} else if !c.Page && strings.HasPrefix(string(c.Key), prefix) {
+			names[string(c.Key)] = true
+		}
+	}
+	return len(names) > len(p.Listings[prefix])
 }

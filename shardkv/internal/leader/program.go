@@ -38,6 +38,8 @@ type Program struct {
 	// Ranges has the compares of spans, each in a part of its own. Only the commit evaluates them, as a transaction. Such a
 	// program must run alone, because the commit does not see what earlier programs of its batch write.
 	Ranges []machine.TxnPart
+	// ComparedShards has the shards that the commit of a program with listings needs, even if Keys has none of their keys.
+	ComparedShards []shardmap.ShardID
 	// ConflictCount counts the runs that have failed because of conflicting writes.
 	ConflictCount int
 	// Listings caches key listings by prefix. A conflict clears it.
@@ -124,7 +126,9 @@ const addedKeysMax = 64
 func (p *Program) AddKeysReadBy(entry *machine.ProgramBatch) {
 	for i := range entry.Parts {
 		for j := range min(len(entry.Parts[i].Compares), addedKeysMax) {
-			p.AddKey(entry.Parts[i].Compares[j].Key)
+			if c := &entry.Parts[i].Compares[j]; c.Span == nil {
+				p.AddKey(c.Key)
+			}
 		}
 	}
 }
@@ -229,6 +233,9 @@ func (g *Group) becomeHome(r *Request) bool {
 	}
 	for i := range p.Ranges {
 		consider(p.Ranges[i].Shard)
+	}
+	for _, shard := range p.ComparedShards {
+		consider(shard)
 	}
 	for _, key := range p.Keys {
 		consider(g.replica.ShardOf(key))
