@@ -85,18 +85,19 @@ func TestFullDisks(t *testing.T) {
 			return err
 		})
 	}
+	checkWriteRefused := func(phase string) error {
+		err := client.Set(ctx, "new", "v", 0).Err()
+		if err == nil {
+			return errors.New(phase + ": new data was accepted")
+		}
+		if !strings.HasPrefix(err.Error(), "OOM ") || !strings.Contains(err.Error(), "no space left on the nodes of group") {
+			return fmt.Errorf("%s: refused with %w", phase, err)
+		}
+		return nil
+	}
 	wantWriteRefused := func(phase string) {
 		t.Helper()
-		wait.NoError(t, func() error {
-			err := client.Set(ctx, "new", "v", 0).Err()
-			if err == nil {
-				return errors.New(phase + ": new data was accepted")
-			}
-			if !strings.HasPrefix(err.Error(), "OOM ") || !strings.Contains(err.Error(), "no space left on the nodes of group") {
-				return fmt.Errorf("%s: refused with %w", phase, err)
-			}
-			return nil
-		})
+		wait.NoError(t, func() error { return checkWriteRefused(phase) })
 	}
 	wantWriteAccepted := func(phase string) {
 		t.Helper()
@@ -121,9 +122,8 @@ func TestFullDisks(t *testing.T) {
 		if status, _, _ := c.Run("status", "--server", c.GRPC(0)); !strings.Contains(status, "refuse new data") {
 			return fmt.Errorf("the status does not say that writes are refused:\n%s", status)
 		}
-		return nil
+		return checkWriteRefused("below the reserve")
 	})
-	wantWriteRefused("below the reserve")
 	wantRead("below the reserve")
 	deleteKeys(0, keys-1000)
 	wantWriteAccepted("after deletes")

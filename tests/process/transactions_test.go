@@ -182,8 +182,8 @@ func TestKillsDuringTransactions(t *testing.T) {
 func TestCommandsOfATransaction(t *testing.T) {
 	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	groups := len(keyPerGroup(c))
-	keys, rdb := numberedKeys("key", 64), c.Redis(0)
-	const transactions = 200
+	rdb := c.Redis(0)
+	const transactions, keysEach = 200, 64
 	proposedCommands := func() (sum float64) {
 		for i := range c.Nodes {
 			sum += c.Metric(i, "flotilla_commands_proposed_total")
@@ -192,6 +192,8 @@ func TestCommandsOfATransaction(t *testing.T) {
 	}
 	before := proposedCommands()
 	for i := range transactions {
+		// Transactions that meet each other's locks would be shared, which takes two more commands.
+		keys := numberedKeys(fmt.Sprint("key-", i, "-"), keysEach)
 		if err := rdb.MSet(t.Context(), msetArgs(keys, i)...).Err(); err != nil {
 			t.Fatal(err)
 		}
@@ -199,6 +201,6 @@ func TestCommandsOfATransaction(t *testing.T) {
 	commandsPerTxn := (proposedCommands() - before) / transactions
 	t.Logf("%.1f commands for a transaction over %d groups", commandsPerTxn, groups)
 	if limit := float64(2 * groups); commandsPerTxn > limit+1 { // allow for occasional other commands, such as Forget
-		t.Errorf("a transaction on %d shards in %d groups took %.1f commands, want %.0f", len(keys), groups, commandsPerTxn, limit-1)
+		t.Errorf("a transaction on %d keys in %d groups took %.1f commands, want %.0f", keysEach, groups, commandsPerTxn, limit-1)
 	}
 }
