@@ -10,6 +10,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/cost"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/protocol/frame"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -170,7 +171,7 @@ func (m *meter) add(shard shardmap.ShardID, shardCount int, kind measure, ops []
 	if k := s.keys.Load(); k != nil {
 		for i := range ops {
 			if scramble(opsBefore+uint64(i))%hotSample == 0 && len(ops[i].Key) > 0 {
-				k.note(ops[i].Key)
+				k.note(keyname.Owner(ops[i].Key)) // Users do not know the pages of a large collection.
 			}
 		}
 	}

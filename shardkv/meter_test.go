@@ -7,6 +7,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
@@ -88,8 +89,10 @@ func TestTheHottestKeysAreNamed(t *testing.T) {
 	m, now := new(meter), time.Unix(1000, 0)
 	got := m.simulate(&now, 20 /* seconds */, 4000 /* perSecond */, func(i int) *requests.Request {
 		switch i % 8 {
-		case 0, 1, 2:
+		case 0, 1:
 			return meterRequest(3, "hot", true /* isWrite */, 1)
+		case 2:
+			return meterRequest(3, string(keyname.Page([]byte("hot"), 1, 0)), true /* isWrite */, 1)
 		case 3:
 			return meterRequest(3, "warm", false /* isWrite */, 1)
 		}
