@@ -120,9 +120,13 @@ const localReadPause = 50 * time.Millisecond
 // localReplicaFor returns this node's replica of the other group that serves a shard, or nil if
 // the batch cannot use it. The replica may lag by some milliseconds, so it is used only for keys that a
 // program finds while it runs, which the client is unlikely to have just written. The keys in the program's
-// arguments are fetched. Only a replica that has caught up for an import is used for all keys.
+// arguments are fetched. Only a replica that has caught up for an import is used for all keys. For a guess, any will do.
 func (x *batchKeys) localReplicaFor(shard shardmap.ShardID) (*group, ownedShard) {
-	g, isCaughtUp := x.server.group(x.groupForStaleReads(shard)), x.batch.CaughtUpShards[shard]
+	id, isCaughtUp := x.groupForStaleReads(shard), x.batch.CaughtUpShards[shard]
+	if x.batch.MayGuess {
+		id, isCaughtUp = x.server.owner(shard), true
+	}
+	g := x.server.group(id)
 	if g != nil && (isCaughtUp || x.server.now().UnixNano() > x.server.localReadsPausedUntil.Load()) {
 		shardState, locked, _, known := g.machine.owned.current(shard)
 		if known && (isCaughtUp || !locked) && shardState.state.Serves() {

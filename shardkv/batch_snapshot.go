@@ -48,6 +48,10 @@ func (b *batchRun) runOnSnapshot() {
 // errRunAgain passes a program to its next batch, unless it has timed out.
 var errRunAgain = errors.New("the program needs another batch")
 
+// runsWithoutGuess is enough for a program that lists keys, and then reads them and a few others. One that needs more
+// probably stops at each key that it lacks, and would take a round trip for each.
+const runsWithoutGuess = 4
+
 // runAt repeats the program until it has all the listings and keys that it needs.
 func (b *batchRun) runAt(at *snapshot.Snapshot) (none batches.Result, err error) {
 	if at == nil {
@@ -56,11 +60,15 @@ func (b *batchRun) runAt(at *snapshot.Snapshot) (none batches.Result, err error)
 	p, now := b.Programs[0], b.group.programTime()
 	b.CrossGroupState = batches.CrossGroupState{Fetched: make(map[string]keyspace.Stored), NeedsSnapshot: true, IsRestarted: true}
 	p.Listings = nil
-	for {
+	for run := 0; ; run++ {
 		if err := b.fetchAt(at); err != nil {
 			return none, err
 		}
+		b.MayGuess, b.HasGuessed = run >= runsWithoutGuess, false
 		result, keys := b.compute(func() int64 { return now })
+		if b.HasGuessed {
+			result = batches.Result{LacksKeys: true, Unfinished: []batches.UnfinishedProgram{{Program: p, Reason: batches.NextBatch}}}
+		}
 		if !result.LacksKeys {
 			result.PrepareCommit(keys, len(at.Map.Shards))
 			return result, nil

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
 
@@ -158,6 +159,36 @@ func TestAScriptStoresATotal(t *testing.T) {
 		for range 10 {
 			if total, err := redis.do("EVAL", inline(store), 0); total != 0 {
 				t.Errorf("the total is %v, %v; want 0", total, err)
+			}
+		}
+	})
+}
+
+// TestAScriptFindsKeysThroughAListing derives the name of a further key from each listed one. The script fails at the first
+// that it lacks, so it must not need a round trip for each.
+func TestAScriptFindsKeysThroughAListing(t *testing.T) {
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Bootstrap(3, cluster.Shape{Shards: 32, Groups: 3})
+		c.SetDelay(5 * time.Millisecond)
+		kv := c.Client()
+		const users = 2000
+		balance := func(user int) string { return fmt.Sprint("balance/user/", user) }
+		var puts []client.Op
+		for user := range users {
+			puts = append(puts, client.PutOp(fmt.Sprint("user/", user), nil), client.PutOp(balance(user), []byte("1")))
+		}
+		mustSucceed(t, errorOnly(kv.Batch(t.Context(), puts...)))
+		defer keepWriting(4, 5*time.Millisecond, func(int, int) {
+			if _, err := kv.Txn().Then(client.IncrOp(balance(rand.N(users)), -1), client.IncrOp(balance(rand.N(users)), 1)).Commit(t.Context()); err != nil {
+				t.Error(err)
+			}
+		})()
+		const sum = `local n = 0 for _, k in ipairs(redis.call('KEYS', 'user/*')) do n = n + redis.call('GET', 'balance/' .. k) end return n`
+		redis := connTo(c, 0)
+		defer redis.close()
+		for range 5 {
+			if n, err := redis.do("EVAL", inline(sum), 0); n != users {
+				t.Errorf("the sum is %v, %v; want %d", n, err, users)
 			}
 		}
 	})

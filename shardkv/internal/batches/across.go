@@ -25,6 +25,9 @@ type CrossGroupState struct {
 	IsRestarted bool
 	// MixesSnapshots is true if the keys do not all come from the same snapshot.
 	MixesSnapshots bool
+	// MayGuess lets a program with ReadsSnapshot read the node's own copies of keys that are not fetched yet. If it does,
+	// HasGuessed is set, and the run only shows which keys to fetch.
+	MayGuess, HasGuessed bool
 	// CaughtUpShards is used during an import. It has the shards whose local replica has caught up, so that they need no
 	// fetch.
 	CaughtUpShards map[shardmap.ShardID]bool

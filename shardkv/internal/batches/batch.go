@@ -280,7 +280,8 @@ func (x *source) Load(name []byte) (keyspace.Stored, bool, error) {
 		return stored, true, nil
 	}
 	if x.program != nil && x.program.ReadsSnapshot {
-		return keyspace.Stored{}, false, nil
+		stored, known := x.guess(name)
+		return stored, known, nil
 	}
 	stored, outcome, err := x.keys.Read(name)
 	x.readLocally = true
@@ -291,6 +292,20 @@ func (x *source) Load(name []byte) (keyspace.Stored, bool, error) {
 		x.blockedKeys[string(name)] = outcome
 	}
 	return stored, err != nil || outcome == KeyRead, err
+}
+
+// guess implements CrossGroupState.MayGuess. It guesses no page, which might not fit a record from the snapshot.
+func (x *source) guess(name []byte) (_ keyspace.Stored, known bool) {
+	if !x.batch.MayGuess || keyname.IsHidden(name) {
+		return keyspace.Stored{}, false
+	}
+	stored, outcome, err := x.keys.Read(name)
+	if err != nil || outcome != KeyRead {
+		return keyspace.Stored{}, false
+	}
+	x.program.AddKey(name)
+	x.batch.HasGuessed = true
+	return stored, true
 }
 
 // List implements keyspace.Lister.
