@@ -71,4 +71,7 @@ func TestRivalsShareTheHighestHome(t *testing.T) {
 	if len(b.r.rivals) != 0 {
 		t.Errorf("%d keys are left after all calls", len(b.r.rivals))
 	}
+
+	b.answer(send("a command that will be refused", 2, 2, 0), flotillav1.Code_BUSY)
+	send("a rival of a refused command", 1, 1, 0)
 }

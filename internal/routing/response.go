@@ -107,6 +107,7 @@ func (r *Router) learnFromSuccess(now time.Time, c *Call, p *flotillav1.Response
 
 // learnFromRefusal records what a refusal says: the leader, the owner, or the group's time.
 func (r *Router) learnFromRefusal(now time.Time, c *Call, p *flotillav1.Response) {
+	r.warnRivals(c)
 	if g := r.routes.group(c.attempt.group); g != nil && p.GetLocked() && c.isPrepare() && len(c.Request.Txn.Parts) > 0 {
 		g.lockedAt = now
 	}

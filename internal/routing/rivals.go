@@ -24,6 +24,8 @@ type rivals map[uint64]rivalHome
 type rivalHome struct {
 	shard shardmap.ShardID
 	calls int
+	// hasRefused is true if that shard has refused one of the calls. It may be moving, or its disks may be full.
+	hasRefused bool
 }
 
 // joinRivals returns the home for a call whose own is the given one. The call counts as a rival until leaveRivals.
@@ -37,15 +39,14 @@ func (r *Router) joinRivals(c *Call, home shardmap.ShardID) shardmap.ShardID {
 		}
 	}
 	for _, hash := range c.rivalKeys {
-		// The call does not need that group, so it must not wait for one that is down.
-		if h, ok := r.rivals[hash]; ok && r.routes.owner(h.shard) > r.routes.owner(home) && r.routes.hasLeader(h.shard) {
+		if h, ok := r.rivals[hash]; ok && r.routes.owner(h.shard) > r.routes.owner(home) && r.routes.seemsToServe(h) {
 			home = h.shard
 		}
 	}
 	for _, hash := range c.rivalKeys {
 		h := r.rivals[hash]
-		if h.calls++; h.calls == 1 || r.routes.owner(home) > r.routes.owner(h.shard) || !r.routes.hasLeader(h.shard) {
-			h.shard = home
+		if h.calls++; h.calls == 1 || r.routes.owner(home) > r.routes.owner(h.shard) || !r.routes.seemsToServe(h) {
+			h.shard, h.hasRefused = home, false
 		}
 		r.rivals[hash] = h
 	}
@@ -64,8 +65,18 @@ func (r *Router) leaveRivals(c *Call) {
 	c.rivalKeys = nil
 }
 
-// hasLeader reports whether the leader of a shard's group is confirmed, and no attempt has failed there since.
-func (r *routes) hasLeader(shard shardmap.ShardID) bool {
-	g := r.group(r.owner(shard))
-	return g != nil && g.isConfirmed
+// warnRivals records that the home of a call has refused it.
+func (r *Router) warnRivals(c *Call) {
+	for _, hash := range c.rivalKeys {
+		if h := r.rivals[hash]; h.shard == c.shard {
+			h.hasRefused = true
+			r.rivals[hash] = h
+		}
+	}
+}
+
+// seemsToServe reports whether a home may get calls that do not need it, and so must not share its outage.
+func (r *routes) seemsToServe(h rivalHome) bool {
+	g := r.group(r.owner(h.shard))
+	return g != nil && g.isConfirmed && !h.hasRefused
 }
