@@ -30,13 +30,14 @@ func (c *Client) runOrWait(ctx context.Context, op Op, keyPositions []int, timeo
 	if len(keyPositions) > waitKeysMax {
 		return Reply{}, fmt.Errorf("%w: a command can wait for %d keys, not for %d", ErrInvalid, waitKeysMax, len(keyPositions))
 	}
-	began := time.Now()
-	op, err := c.fixLastIDs(ctx, op)
-	if err != nil {
-		return Reply{}, err
+	// Without a timeout the channel stays nil, and never fires.
+	var timedOut <-chan time.Time
+	if timeout > 0 {
+		timedOut = time.After(timeout)
 	}
+	began := time.Now()
 	// run outlasts an outage, as the wait does. A client that has never reached its cluster may have wrong options.
-	run := func() (Reply, error) {
+	run := func(op Op) (Reply, error) {
 		for {
 			r, err := c.runWithGrace(ctx, op)
 			isOutage := errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, ErrUnknownOutcome) && c.Map() != nil
@@ -45,13 +46,12 @@ func (c *Client) runOrWait(ctx context.Context, op Op, keyPositions []int, timeo
 			}
 		}
 	}
-	if r, err := run(); err != nil || !r.IsNull() {
-		return r, err
+	op, err := fixLastIDs(op, run)
+	if err != nil {
+		return Reply{}, err
 	}
-	// Without a timeout the channel stays nil, and never fires.
-	var timedOut <-chan time.Time
-	if timeout > 0 {
-		timedOut = time.After(timeout)
+	if r, err := run(op); err != nil || !r.IsNull() {
+		return r, err
 	}
 	places, leave := c.waitPlaces.join(c.database, op.wire.GetRun())
 	defer leave()
@@ -78,7 +78,7 @@ func (c *Client) runOrWait(ctx context.Context, op Op, keyPositions []int, timeo
 			if err != nil {
 				return Reply{}, err
 			}
-			if r, err := run(); err != nil || !r.IsNull() {
+			if r, err := run(op); err != nil || !r.IsNull() {
 				return r, err
 			}
 		case <-timedOut:
@@ -163,10 +163,10 @@ func withGrace(ctx context.Context, grace time.Duration) (context.Context, conte
 
 // fixLastIDs replaces "$" in an XREAD by the last ID that the stream has now. Otherwise each new run of the command
 // would skip the entries that were added since the previous run.
-func (c *Client) fixLastIDs(ctx context.Context, op Op) (Op, error) {
+func fixLastIDs(op Op, send func(Op) (Reply, error)) (Op, error) {
 	var runErr error
 	args, errorReply := catalog.FixLastIDs(op.wire.GetRun().Args, func(args [][]byte) reply.Reply {
-		r, err := c.run(ctx, commandOp(args), nil)
+		r, err := send(commandOp(args))
 		if err != nil {
 			runErr = err
 			return reply.Error(err.Error())

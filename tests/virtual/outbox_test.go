@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // TestAnOutboxRecoversFromABacklog sends payments at a fixed rate, as the users of a service do. All add to one stream,
@@ -82,6 +83,14 @@ func TestAConsumerOutlastsAnOutage(t *testing.T) {
 		consumer.Go(func() {
 			if entries, err := feed.Read(ctx, "0", 10); err != nil || len(entries) != 1 || entries[0].ID != id {
 				t.Errorf("the consumer got %v and the error %v, want the entry %s", entries, err, id)
+			}
+		})
+		const timeout = 2 * wait.Deadline // longer than the outage
+		consumer.Go(func() {
+			began := time.Now()
+			r, err := kv.Do(ctx, "XREAD", "BLOCK", timeout.Milliseconds(), "STREAMS", "feed", "$")
+			if took := time.Since(began); err != nil || !r.IsNull() || took.Round(time.Second) != timeout {
+				t.Errorf("a read of new entries got %v and the error %v after %v, want nothing after %v", r, err, took, timeout)
 			}
 		})
 		// A command's own timeout still ends it.
