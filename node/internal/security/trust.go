@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 
@@ -38,30 +39,35 @@ func (s TLS) WatchTrust(ctx context.Context, peers Peers, logger *slog.Logger) {
 			continue
 		}
 		s.Files.Test(func() bool {
-			warning := s.findMismatch(ctx, peers, m)
+			warning, hasReachedAll := s.findMismatch(ctx, peers, m)
 			if warning == "" {
 				s.mismatch.Store(nil)
 			} else if s.mismatch.Swap(&warning) == nil {
 				logger.Warn("the new TLS files do not match those of another node", "problem", warning)
 			}
-			return warning == ""
+			return hasReachedAll
 		})
 	}
 }
 
 // findMismatch returns a warning about the first live node with which a handshake fails, or "".
-func (s TLS) findMismatch(ctx context.Context, peers Peers, m *shardmap.Map) string {
+func (s TLS) findMismatch(ctx context.Context, peers Peers, m *shardmap.Map) (warning string, hasReachedAll bool) {
+	hasReachedAll = true
 	for _, peer := range m.Nodes {
 		if !peers.Alive(peer.ID) {
 			continue
 		}
+		result := status.Convert(s.connectAnew(ctx, peers, peer.Addr))
+		if result.Code() == codes.Unavailable || result.Code() == codes.DeadlineExceeded {
+			hasReachedAll = false
+		}
 		// gRPC keeps only the text of a handshake's error.
-		if _, reason, isTLSError := strings.Cut(status.Convert(s.connectAnew(ctx, peers, peer.Addr)).Message(), "tls: "); isTLSError {
+		if _, reason, isTLSError := strings.Cut(result.Message(), "tls: "); isTLSError {
 			return fmt.Sprintf("new TLS connections to %s fail (%s): put both the old and the new CA into --tls-ca "+
-				"on all nodes before you restart any", peer.Name, strings.TrimSuffix(reason, `"`))
+				"on all nodes before you restart any", peer.Name, strings.TrimSuffix(reason, `"`)), false
 		}
 	}
-	return ""
+	return "", hasReachedAll
 }
 
 // connectAnew makes a call over a new connection, for which both ends check the certificate of the other.
