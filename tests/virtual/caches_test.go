@@ -13,7 +13,7 @@ import (
 )
 
 // outdatedMax is how long a client's cache may keep an old value if a node other than the client's fails. The
-// limit is in virtual time. docs/reference/perf.md, Failover of Redis clients, has the time on a real machine.
+// limit is in virtual time.
 const outdatedMax = 1500 * time.Millisecond
 
 // TestCachesAreOutdatedOnlyBriefly has clients of all nodes cache keys that are written before, during and after a
