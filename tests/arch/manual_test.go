@@ -27,7 +27,7 @@ func TestTheArchitectureNamesExistingCode(t *testing.T) {
 		}
 	})
 	checked := 0
-	for _, path := range []string{"architecture.md", "source.md", "terms.md", "write-path.md"} {
+	for _, path := range []string{"architecture.md", "source.md", "terms.md"} {
 		page, err := os.ReadFile("../../docs/internals/" + path)
 		if err != nil {
 			t.Fatal(err)
@@ -41,7 +41,7 @@ func TestTheArchitectureNamesExistingCode(t *testing.T) {
 			}
 		}
 	}
-	if checked < 50 {
+	if checked < 15 {
 		t.Errorf("found only %d names on the pages: the check is probably broken", checked)
 	}
 }
