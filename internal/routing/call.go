@@ -45,8 +45,6 @@ type Call struct {
 	internal bool
 	// shard is the shard by which the call is routed and numbered.
 	shard shardmap.ShardID
-	// rivalKeys has the call's keys in Router.rivals.
-	rivalKeys []uint64
 
 	callProgress
 	numbering
@@ -69,6 +67,8 @@ type callProgress struct {
 	// graceEnd is the end of the extra time that a call gets if its deadline passes while a node runs its Redis
 	// commands. It is zero until that time starts; see grace.go.
 	graceEnd time.Time
+	// rivalKeys has the call's keys in homeHints.rivals.
+	rivalKeys []uint64
 }
 
 // newProgress returns the progress of a call that has made no attempt.

@@ -68,8 +68,8 @@ func TestRivalsShareTheHighestHome(t *testing.T) {
 	complete(send("a rival whose home has no leader", 2, 2, 0))
 	complete(rival)
 	complete(send("a command without a rival", 1, 1, 0))
-	if len(b.r.rivals) != 0 {
-		t.Errorf("%d keys are left after all calls", len(b.r.rivals))
+	if len(b.r.homes.rivals) != 0 {
+		t.Errorf("%d keys are left after all calls", len(b.r.homes.rivals))
 	}
 
 	b.answer(send("a command that will be refused", 2, 2, 0), flotillav1.Code_BUSY)

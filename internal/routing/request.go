@@ -76,7 +76,7 @@ func (r *Router) homeShard(now time.Time, q *flotillav1.Request) (home shardmap.
 		home = shardmap.ShardID(q.GetShard())
 	}
 	if spansGroups && kindOf(q) == kindWrite {
-		if redirectShard, isKnown := r.homes.Find(firstKey(q), now); isKnown && r.routes.owner(redirectShard) > r.routes.owner(home) {
+		if redirectShard, isKnown := r.homes.redirects.Find(firstKey(q), now); isKnown && r.routes.owner(redirectShard) > r.routes.owner(home) {
 			home = redirectShard
 		}
 	}

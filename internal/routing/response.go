@@ -130,7 +130,7 @@ func (r *Router) learnFromRefusal(now time.Time, c *Call, p *flotillav1.Response
 			c.history.mayHaveEffect = false
 			c.shard = shardmap.ShardID(parts[0].GetShard())
 			if key := firstKey(c.Request); key != nil {
-				r.homes.Note(key, c.shard, now)
+				r.homes.redirects.Note(key, c.shard, now)
 			}
 		}
 	case actionFollowMove:

@@ -17,8 +17,13 @@ import (
 // rivalKeysMax is how many keys of a call are compared with those of others.
 const rivalKeysMax = 16
 
-// rivals is keyed by the hash of a key.
-type rivals map[uint64]rivalHome
+// homeHints leads Redis commands on the same keys to the same home.
+type homeHints struct {
+	// redirects remembers the shards to which commands were redirected, by their first key.
+	redirects shardmap.Homes
+	// rivals is keyed by the hash of a key.
+	rivals map[uint64]rivalHome
+}
 
 // rivalHome is the highest home of the calls that have used a key since it was last unused.
 type rivalHome struct {
@@ -39,16 +44,16 @@ func (r *Router) joinRivals(c *Call, home shardmap.ShardID) shardmap.ShardID {
 		}
 	}
 	for _, hash := range c.rivalKeys {
-		if h, ok := r.rivals[hash]; ok && r.routes.owner(h.shard) > r.routes.owner(home) && r.routes.seemsToServe(h) {
+		if h, ok := r.homes.rivals[hash]; ok && r.routes.owner(h.shard) > r.routes.owner(home) && r.routes.seemsToServe(h) {
 			home = h.shard
 		}
 	}
 	for _, hash := range c.rivalKeys {
-		h := r.rivals[hash]
+		h := r.homes.rivals[hash]
 		if h.calls++; h.calls == 1 || r.routes.owner(home) > r.routes.owner(h.shard) || !r.routes.seemsToServe(h) {
 			h.shard, h.hasRefused = home, false
 		}
-		r.rivals[hash] = h
+		r.homes.rivals[hash] = h
 	}
 	return home
 }
@@ -56,10 +61,10 @@ func (r *Router) joinRivals(c *Call, home shardmap.ShardID) shardmap.ShardID {
 // leaveRivals does nothing for a call that has not joined any.
 func (r *Router) leaveRivals(c *Call) {
 	for _, hash := range c.rivalKeys {
-		h := r.rivals[hash]
+		h := r.homes.rivals[hash]
 		h.calls--
-		if r.rivals[hash] = h; h.calls == 0 {
-			delete(r.rivals, hash)
+		if r.homes.rivals[hash] = h; h.calls == 0 {
+			delete(r.homes.rivals, hash)
 		}
 	}
 	c.rivalKeys = nil
@@ -68,9 +73,9 @@ func (r *Router) leaveRivals(c *Call) {
 // warnRivals records that the home of a call has refused it.
 func (r *Router) warnRivals(c *Call) {
 	for _, hash := range c.rivalKeys {
-		if h := r.rivals[hash]; h.shard == c.shard {
+		if h := r.homes.rivals[hash]; h.shard == c.shard {
 			h.hasRefused = true
-			r.rivals[hash] = h
+			r.homes.rivals[hash] = h
 		}
 	}
 }

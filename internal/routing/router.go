@@ -107,9 +107,7 @@ type Router struct {
 	bundler bundler
 	// spareQueues holds empty queues for reuse.
 	spareQueues []*laneQueue
-	// homes remembers the shards to which Redis commands were redirected, by their first key.
-	homes  shardmap.Homes
-	rivals rivals
+	homes       homeHints
 	// moment is the highest logical timestamp seen so far. Every request carries it.
 	moment int64
 	// ownerCheckAt is when cancelOrphanedReads has to run next. Zero means never.
@@ -145,7 +143,7 @@ func New(options Options) *Router {
 		},
 		links:    make(map[string]*link),
 		inFlight: make(map[uint64]*Call),
-		rivals:   make(rivals),
+		homes:    homeHints{rivals: make(map[uint64]rivalHome)},
 	}
 	r.failover = failover{router: r, questions: make(map[uint64]question)}
 	r.bundler = newBundler(r)
