@@ -11,11 +11,13 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
-	"github.com/flotilla-kv/flotilla/internal/protocol/limits"
 )
 
+// txRangeKeysMax limits the keys in the ranges of a commit, because the other writes of a group wait while it counts them.
+const txRangeKeysMax = 10_000
+
 var (
-	errRangesTooLarge = fmt.Errorf("%w: a transaction with writes or conditions may scan and count up to %d keys", ErrInvalid, limits.RangeKeysMax)
+	errRangesTooLarge = fmt.Errorf("%w: a transaction with writes or conditions may scan and count up to %d keys", ErrInvalid, txRangeKeysMax)
 	errRangeCommand   = fmt.Errorf("%w: the transaction must read a range before it changes a collection in it", ErrInvalid)
 )
 
@@ -74,7 +76,7 @@ type rangeKey struct {
 }
 
 func (r *txRange) add(item Item) {
-	if len(r.keys) <= limits.RangeKeysMax {
+	if len(r.keys) <= txRangeKeysMax {
 		r.keys = append(r.keys, rangeKey{item.Key, item.Version})
 	}
 }
@@ -139,17 +141,17 @@ func (tx *Tx) count(spec scanSpec) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
-	spec.keysOnly, spec.reverse, spec.limit = true, false, limits.RangeKeysMax+1
+	spec.keysOnly, spec.reverse, spec.limit = true, false, txRangeKeysMax+1
 	r, err := tx.readRange(spec, func(Item) bool { return true })
 	if err != nil {
 		return 0, err
 	}
 	r.isCounted = len(written) == 0
 	n := uint64(len(r.keys))
-	if n > limits.RangeKeysMax && len(written) > 0 {
+	if n > txRangeKeysMax && len(written) > 0 {
 		return 0, errRangesTooLarge
 	}
-	if n > limits.RangeKeysMax {
+	if n > txRangeKeysMax {
 		s, err := tx.view.client.newSweep(tx.ctx, r.spec)
 		if err != nil {
 			return 0, err
@@ -261,7 +263,7 @@ func (tx *Tx) hasReadCollections() bool {
 // checkRanges returns errConflict if a client finds other keys in a range than the attempt has.
 func (tx *Tx) checkRanges(at *Client) error {
 	for _, r := range tx.ranges {
-		if len(r.keys) > limits.RangeKeysMax {
+		if len(r.keys) > txRangeKeysMax {
 			return errRangesTooLarge
 		}
 		spec, now := r.spec, txRange{}
@@ -280,7 +282,7 @@ func (tx *Tx) checkRanges(at *Client) error {
 func (tx *Tx) rangeChecks() (checks []*flotillav1.Compare, err error) {
 	keyCount := 0
 	for _, r := range tx.ranges {
-		if keyCount += len(r.keys); keyCount > limits.RangeKeysMax {
+		if keyCount += len(r.keys); keyCount > txRangeKeysMax {
 			return nil, errRangesTooLarge
 		}
 		counts := make(map[uint32]uint64)

@@ -265,22 +265,29 @@ func TestListingsDoNotStarve(t *testing.T) {
 	})
 }
 
-// TestScriptsKeepAQuota has many scripts create a key if they find fewer than three.
+// TestScriptsKeepAQuota has many scripts create a key if there is room, which there is for three.
 func TestScriptsKeepAQuota(t *testing.T) {
 	withSkewedGroups(t, func(t *testing.T, c *nodetest.Cluster, _ *client.Client) {
 		kv := c.Client()
-		const take = `if #redis.call('KEYS', 'seat*') < 3 then redis.call('SET', KEYS[1], 1) end return 0`
-		var taking sync.WaitGroup
-		for i := range 16 {
-			taking.Go(func() {
-				if _, err := kv.Do(t.Context(), "EVAL", take, 1, fmt.Sprint("seat", i)); err != nil {
-					t.Error(err)
-				}
-			})
-		}
-		taking.Wait()
-		if n := countKeys(t, kv, "seat"); n != 3 {
-			t.Errorf("%d seats are taken, want 3", n)
+		const take = `if #redis.call('KEYS', ARGV[1] .. '*') < tonumber(ARGV[2]) then redis.call('SET', KEYS[1], 1) end return 0`
+		book := openAccounts(t, kv, 10_500) // more than a Tx may count
+		for _, x := range []struct {
+			prefix         string
+			taken, scripts int
+		}{{"seat/", 0, 16}, {"account/", len(book), 6}} {
+			quota := x.taken + 3
+			var taking sync.WaitGroup
+			for i := range x.scripts {
+				taking.Go(func() {
+					if _, err := kv.Do(t.Context(), "EVAL", take, 1, fmt.Sprint(x.prefix, "new", i), x.prefix, quota); err != nil {
+						t.Error(err)
+					}
+				})
+			}
+			taking.Wait()
+			if n := countKeys(t, kv, x.prefix); int(n) != quota {
+				t.Errorf("there are %d keys with %s, want %d", n, x.prefix, quota)
+			}
 		}
 	})
 }

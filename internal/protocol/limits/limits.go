@@ -22,9 +22,10 @@ const (
 	// RequestOpsMax limits the number of operations and compares.
 	RequestOpsMax = 1 << 19
 	// RangeKeysMax limits the keys in the ranges that a request compares, and RangesMax the ranges, of which each is in one
-	// shard. Each replica counts these keys while it applies the entry.
-	RangeKeysMax = 10_000
-	RangesMax    = 1 << 14
+	// shard. Each replica counts these keys while it applies the entry. The largest listing of a script fits, with any
+	// number of shards.
+	RangeKeysMax = RequestOpsMax / 2
+	RangesMax    = 1 << 16
 	// RequestBytesMax limits the total size of keys and values.
 	RequestBytesMax = 80 << 20
 	// RequestResultBytesMax limits the values in the response to a read.

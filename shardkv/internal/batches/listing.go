@@ -146,16 +146,12 @@ func (p *Program) grownRanges(keys Keys, shardCount int) (parts []machine.TxnPar
 	if !p.hasScript() {
 		return nil
 	}
-	keyCount := 0
 	for _, prefix := range slices.Sorted(maps.Keys(p.Listings)) {
-		names := p.Listings[prefix]
-		fits := keyCount+len(names) <= limits.RangeKeysMax && len(parts)+shardCount <= limits.RangesMax
-		if _, inDatabase := keyname.Split([]byte(prefix)); len(inDatabase) == 0 || !fits || !p.grows(prefix) {
+		if _, inDatabase := keyname.Split([]byte(prefix)); len(inDatabase) == 0 || !p.grows(prefix) {
 			continue
 		}
-		keyCount += len(names)
 		exist := make([][]machine.Compare, shardCount)
-		for _, name := range names {
+		for _, name := range p.Listings[prefix] {
 			exist[keys.Shard(name)] = append(exist[keys.Shard(name)], machine.Exists(name))
 		}
 		for shard, compares := range exist {
