@@ -92,7 +92,7 @@ func coreMutants() []*mutant {
 		{
 			name:    "read-without-a-quorum",
 			breaks:  "a read waits until a quorum has confirmed a round of heartbeats that started after the read",
-			changes: in("raft/readindex.go", " && reads.confirming[n].round <= confirmed", ""),
+			changes: in("raft/readindex.go", "reads.confirming[n].round <= confirmed", "min(reads.confirming[n].round, confirmed) <= confirmed"),
 			killers: by(raft, "TestReadNeedsARoundOfItsOwn"),
 		},
 		{
