@@ -154,12 +154,13 @@ func TestALargeShardMovesUnderLoad(t *testing.T) {
 	s.checkAll(t, kv, 100 /* stride */)
 }
 
-// followLargeMove moves the large shard. It gives the target another leader after a quarter of the copy, and the source after
-// half of it. It returns the finished move, and samples of the highest resident memory of any node.
+// followLargeMove moves the large shard. It gives the target another leader after an eighth of the copy, and the source after
+// a quarter. It returns the finished move, and samples of the highest resident memory of any node.
 func followLargeMove(t *testing.T, c *processes.Cluster) (move *flotillav1.Move, memorySamples []int64) {
 	if len(c.Nodes) > 1 {
-		// A group keeps its leader for half a minute after the restarts, so the copy must take longer than that.
-		c.SetSetting("copy-rate", fmt.Sprint(max(*moveMiB<<10/64, 64), "KiB"))
+		// A group keeps its leader for half a minute after the restarts, so the copy must take longer than that. It skips
+		// what the clients have overwritten, which in a small shard more than halves its time.
+		c.SetSetting("copy-rate", fmt.Sprint(max(*moveMiB<<10/128, 64), "KiB"))
 	}
 	m := processes.StartMove(c, movedKey(0))
 	// groupsToChange lists the groups that have yet to change their leader.
@@ -167,7 +168,7 @@ func followLargeMove(t *testing.T, c *processes.Cluster) (move *flotillav1.Move,
 	if len(c.Nodes) > 1 {
 		groupsToChange = []uint64{m.Target, m.Source}
 	}
-	changeAtBytes := int64(*moveMiB) << 20 / 4
+	changeAtBytes := int64(*moveMiB) << 20 / 8
 	for began := time.Now(); move.GetEnded() == ""; pause(t.Context(), 250*time.Millisecond) {
 		previous := move
 		if move = m.Progress(); move.Phase != previous.GetPhase() {
