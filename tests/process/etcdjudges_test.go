@@ -69,7 +69,7 @@ func runGoInEtcdModule(t *testing.T, args ...string) []byte {
 }
 
 // storageTestCount is how many tests k8s.io/apiserver/pkg/storage/etcd3 has in the pinned version.
-const storageTestCount = 70
+const storageTestCount = 78
 
 // TestEtcdJudgeKubernetes runs the storage tests of Kubernetes, each in its own virtual etcd.
 func TestEtcdJudgeKubernetes(t *testing.T) {

@@ -29,17 +29,18 @@ import (
 // etcdCount counts the virtual etcds of this process.
 var etcdCount atomic.Int64
 
-// NewTestConfig returns a configuration for RunEtcd, which reads only its WatchProgressNotifyInterval.
-func NewTestConfig(testing.TB) *embed.Config { return &embed.Config{} }
-
-// RunEtcd creates a virtual etcd and returns a client of it. The config may be nil.
+// RunEtcd creates a virtual etcd and returns a client of it. Of the configuration, it uses only WatchProgressNotifyInterval.
 // Successive clients connect to different nodes, so that most do not talk to the leader.
-func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
+func RunEtcd(t testing.TB, changes ...func(*embed.Config)) *kubernetes.Client {
 	t.Helper()
+	var config embed.Config
+	for _, change := range changes {
+		change(&config)
+	}
 	number := int(etcdCount.Add(1))
 	name := fmt.Sprintf("storage-%d-%d", os.Getpid(), number)
 	args := []string{"etcd", "create", name, "--server", os.Getenv("JUDGE_SERVERS")}
-	if config != nil && config.WatchProgressNotifyInterval != 0 {
+	if config.WatchProgressNotifyInterval != 0 {
 		args = append(args, "--progress-interval", config.WatchProgressNotifyInterval.String())
 	}
 	if out, err := exec.Command(os.Getenv("JUDGE_FLOTILLA"), args...).CombinedOutput(); err != nil {
