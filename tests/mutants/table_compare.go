@@ -15,6 +15,12 @@ func compareMutants() []*mutant {
 			killers: by(repairRules, "TestLimitsOfRepairs"),
 		},
 		{
+			name:    "unconfirmed-copies-outvote-a-learner",
+			breaks:  "voters that may have copied from each other do not overwrite a learner while another voter is down",
+			changes: in("raft/multiraft/internal/repair/unconfirmed.go", "return b.differsFrom(a)", "return b.IsVoter && b.differsFrom(a)"),
+			killers: by(repairRules, "TestFindings"),
+		},
+		{
 			name:    "unconfirmed-copy-confirmed-despite-gap",
 			breaks:  "only agreement on all keys confirms a copy",
 			changes: in("raft/multiraft/internal/repair/unconfirmed.go", "bytes.Compare(lo, c.upTo) > 0", "false"),

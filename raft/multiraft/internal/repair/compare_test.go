@@ -23,7 +23,16 @@ func TestFindings(t *testing.T) {
 			"learners do not outvote voters",
 			findings(wrong, wrong.learner(), wrong.learner(), right, right), "different different different equal equal",
 		},
-		{"marked voters outvote a learner", findings(right.marked(), right, right, wrong.learner()), "equal equal equal different"},
+		{"all voters outvote a learner", findings(right.marked(), right, right, wrong.learner()), "equal equal equal different"},
+		{"an unmarked majority outvotes a learner", findings(right, down, right, wrong.learner()), "equal unchecked equal different"},
+		{
+			"a marked majority does not outvote a learner",
+			findings(wrong.marked(), down, wrong.marked(), right.learner()), "disputed unchecked disputed disputed",
+		},
+		{
+			"trust decides against a learner",
+			findings(right.marked().trusted(), down, right.marked(), wrong.learner()), "equal unchecked equal different",
+		},
 		{"trust decides a dispute", findings(wrong, right.trusted(), down), "different equal unchecked"},
 		{"trust decides against marked voters", findings(wrong.marked(), right.trusted(), wrong), "different equal different"},
 		{"trust does not override a majority", findings(wrong.trusted(), right, right), "different equal equal"},

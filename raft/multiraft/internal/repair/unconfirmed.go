@@ -12,7 +12,8 @@ import (
 //
 //   - A replica is marked before it accepts such a copy. For a snapshot, the sender is marked too.
 //   - A marked replica cannot confirm other copies, so a copy that relies on it is marked as well.
-//   - A majority that includes a marked replica cannot outvote a voter. The difference is reported as a dispute.
+//   - A majority that includes a marked replica cannot outvote a voter, nor a learner unless all voters agree. The
+//     difference is reported as a dispute.
 //   - The mark is cleared when comparisons have shown that all voters agree on all keys.
 //
 // A copy from the only replica that applies the log has nobody to outvote, and usually needs no mark. But if the receiver
@@ -72,11 +73,11 @@ func (a *Reading) mayBeCopied(readings Readings) bool {
 	return slices.ContainsFunc(readings, func(b *Reading) bool { return b.Piece.Unconfirmed && b.equals(a) })
 }
 
-// isInDoubt reports whether a voter disagrees with this reading, while the replicas that agree with it may have copied
-// from each other.
+// isInDoubt reports whether a replica disagrees with this reading, while those that agree with it may have copied from
+// each other. A learner counts too, because it may have the last right copy of a voter that is down.
 func (a *Reading) isInDoubt(readings Readings) bool {
 	copied := a.mayBeCopied(readings)
-	return copied && slices.ContainsFunc(readings, func(b *Reading) bool { return b.IsVoter && b.differsFrom(a) })
+	return copied && !a.isUnanimous(readings) && slices.ContainsFunc(readings, func(b *Reading) bool { return b.differsFrom(a) })
 }
 
 // isUnanimous reports whether all voters agree with this reading.
