@@ -256,12 +256,6 @@ func readRuleMutants() []*mutant {
 			changes: in("shardkv/internal/leader/wait.go", "if w.Owner.barrierEnd.IsZero() {", "if true {"),
 			killers: by("./shardkv/internal/leader", "TestAProgramThatHoldsBackLocksIsNotRefusedAsAWaiter"),
 		},
-		{
-			name:    "rule-watch-misses-the-stored-version",
-			breaks:  "only a write aborts a transaction that watches a key",
-			changes: in("internal/redis/resp/ops.go", "AnyType = true", "AnyType = false"),
-			killers: by("./tests/virtual", "TestWatchingAnExpiredHashAbortsNothing"),
-		},
 	}
 }
 

@@ -105,7 +105,8 @@ func (o *once) bytes() int {
 	return opBytes + len(o.id) + len(o.digest)
 }
 
-// newGetVersion reads the stored version of a key, even that of a hash whose fields have all expired.
+// newGetVersion reads the stored version of a key, even that of a hash whose fields have all expired. Below feature level 9,
+// a compare finds such a hash, so EXEC would abort.
 func newGetVersion(key []byte) *flotillav1.Op {
 	get := newGet(key, true /* noValue */)
 	get.GetGet().AnyType = true
