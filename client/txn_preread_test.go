@@ -20,7 +20,7 @@ func TestAllOrNothingReportsNothingFromATornRead(t *testing.T) {
 			f := newFakeCluster(t, 3)
 			reads := 0
 			f.withLock(func() {
-				f.level = protocol.Highest
+				f.level = protocol.Level8 // From level 9 on, the groups decide.
 				f.intercept = func(node uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
 					if q.GetTxn().GetStep() == flotillav1.Txn_READ && f.leaders[q.Group] == node && reads < 2 {
 						reads++

@@ -73,7 +73,7 @@ func stringMutants() []*mutant {
 			name:    "string-loses-what-follows-a-write",
 			breaks:  "a write to a part of a string leaves the rest of the page unchanged",
 			changes: in("internal/keys/largestring/largestring.go", "	copy(b, page)\n", ""),
-			killers: by(keyspace, "TestLongRandomProgramsWithPages"),
+			killers: by("./internal/keys/largestring", "TestPages"),
 		},
 		{
 			name:    "string-is-cached-while-pages-are-missing",

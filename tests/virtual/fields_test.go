@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
 )
 
@@ -115,9 +116,13 @@ func TestFieldsExpireOnTime(t *testing.T) {
 				s.t.Errorf("at the end %v has %v fields and %v hashes with one field, want 1 and 0", c, fieldCount, hashCount)
 			}
 		}
-		// EXISTS ignores a hash whose fields have all expired, but DEL finds it until the leader has removed it.
-		if left := s.mustDo(s.dial(0), append([]any{"DEL"}, existsCommand[1:]...)...); left != 0 {
-			s.t.Errorf("at the end %v hashes with one expired field are still stored, want 0", left)
+		// Commands ignore a hash whose fields have all expired. A get with AnyType finds it until the leader has removed it.
+		for f := range fields {
+			get := &flotillav1.Get{Key: fmt.Append(nil, s.key, f), AnyType: true}
+			r, err := flotillav1.NewKVClient(s.Conn(0)).Do(s.t.Context(), &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Get{Get: get}}}})
+			if err != nil || len(r.Results) != 1 || r.Results[0].Status != flotillav1.Result_ABSENT {
+				s.t.Errorf("at the end a get of %s returns %v and %v, want that it is no longer stored", get.Key, r, err)
+			}
 		}
 	})
 }
