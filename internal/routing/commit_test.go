@@ -787,7 +787,7 @@ func TestARefusalIsNotHiddenByTheRetryOfAnotherStep(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(puts(0, 1, 3))
-	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_NOT_LEADER, leaderIs(2))
+	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_UNAVAILABLE, func(p *flotillav1.Response) { p.Message = "no leader" })
 	b.answer(b.stepToShard(1, flotillav1.Txn_PREPARE), flotillav1.Code_INVALID, func(p *flotillav1.Response) { p.Message = "forbidden" })
 	if f := b.expectFailure(ReasonInvalid, false /* mayHaveEffect */); f.Last != Cause(flotillav1.Code_INVALID) || f.Message != "forbidden" {
 		t.Errorf("failed with %+v, want the refusal", f)
