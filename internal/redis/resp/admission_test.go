@@ -439,7 +439,7 @@ func TestHalfClosedClientsGetTheirReplies(t *testing.T) {
 			var clients []*rawClient
 			for range test.clients {
 				c := n.dial()
-				c.send(array("GET", "k"))
+				c.send(array("GET", "k") + array("WATCH", "k")) // A lone GET gets its reply even if its client counts as gone.
 				time.Sleep(test.pause)
 				c.nc.(interface{ CloseWrite() error }).CloseWrite()
 				clients = append(clients, c)
@@ -447,7 +447,7 @@ func TestHalfClosedClientsGetTheirReplies(t *testing.T) {
 			time.Sleep(test.answerDelay)
 			release()
 			for _, c := range clients {
-				c.expectReplies("$-1")
+				c.expectReplies("$-1", "+OK")
 			}
 		}
 	})
