@@ -233,7 +233,11 @@ func TestARefusedCommandHasNoEffect(t *testing.T) {
 				c.netConn.(interface{ CloseWrite() error }).CloseWrite()
 				wasRefused := false
 				for i := range 6 {
-					reply, err := c.receive(userlimit.WaitMax + time.Second)
+					timeout := userlimit.WaitMax + time.Second
+					if wasRefused { // The rest must not wait for a turn. Below level 9, nothing else keeps it from running.
+						timeout = userlimit.WaitMax / 2
+					}
+					reply, err := c.receive(timeout)
 					_, isNumber := reply.(int)
 					_, isList := reply.([]any)
 					switch {
