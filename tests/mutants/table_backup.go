@@ -244,9 +244,9 @@ func slipMutants() []*mutant {
 		},
 		{
 			name:    "slip-restore-overwrites-client-writes",
-			breaks:  "a restore of some keys keeps the writes of clients",
+			breaks:  "a load into an open group, which old logs may have, keeps the writes of clients",
 			changes: in("shardkv/internal/machine/load.go", "if exists && (old.Type", "if false && (old.Type"),
-			killers: by(tool, "TestARestoreOfSomeKeysKeepsAWriteAfterItsLastCheck"),
+			killers: by("./shardkv/internal/machine", "TestALoadChangesNoKeyOfAnOpenGroup"),
 		},
 		{
 			name:    "slip-abandoned-restore-succeeds",
