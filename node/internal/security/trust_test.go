@@ -5,10 +5,10 @@ import (
 	"errors"
 	"net"
 	"testing"
-	"testing/synctest"
 
 	"google.golang.org/grpc"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -20,7 +20,7 @@ func TestANodeThatIsNotReachedProvesNothing(t *testing.T) {
 		"refusing": func(context.Context, string) (net.Conn, error) { return nil, errors.New("connection refused") },
 		"silent":   func(ctx context.Context, _ string) (net.Conn, error) { <-ctx.Done(); return nil, ctx.Err() },
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			peers := Peers{
 				Alive:       func(raft.NodeID) bool { return true },
 				DialOptions: func() []grpc.DialOption { return []grpc.DialOption{grpc.WithContextDialer(dial)} },
