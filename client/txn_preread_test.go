@@ -1,6 +1,7 @@
 package client
 
 import (
+	"fmt"
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -9,7 +10,14 @@ import (
 
 // TestAllOrNothingReportsNothingFromATornRead moves a value from one group to another between their reads, so that the
 // client finds both keys, although they never exist together.
+// The client decides such a transaction at level 8, and the groups do from level 9 on.
 func TestAllOrNothingReportsNothingFromATornRead(t *testing.T) {
+	for _, level := range []uint32{protocol.Level8, protocol.Highest} {
+		t.Run(fmt.Sprint("level ", level), func(t *testing.T) { testTornRead(t, level) })
+	}
+}
+
+func testTornRead(t *testing.T, level uint32) {
 	keys := []string{keyOf(0, "a"), keyOf(1, "b")}
 	for name, complete := range map[string]func(*Txn) *Txn{
 		"failing operation": func(txn *Txn) *Txn { return txn.Then(IncrOp(keys[0], 1)) },
@@ -20,7 +28,7 @@ func TestAllOrNothingReportsNothingFromATornRead(t *testing.T) {
 			f := newFakeCluster(t, 3)
 			reads := 0
 			f.withLock(func() {
-				f.level = protocol.Level8 // From level 9 on, the groups decide.
+				f.level = level
 				f.intercept = func(node uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
 					if q.GetTxn().GetStep() == flotillav1.Txn_READ && f.leaders[q.Group] == node && reads < 2 {
 						reads++

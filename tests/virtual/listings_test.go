@@ -265,7 +265,7 @@ func TestListingsDoNotStarve(t *testing.T) {
 	})
 }
 
-// TestScriptsKeepAQuota has many scripts create a key if there is room, which there is for three.
+// TestScriptsKeepAQuota has many scripts create a key while the quota has room for three more.
 func TestScriptsKeepAQuota(t *testing.T) {
 	withSkewedGroups(t, func(t *testing.T, c *nodetest.Cluster, _ *client.Client) {
 		kv := c.Client()

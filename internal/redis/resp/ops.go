@@ -106,7 +106,7 @@ func (o *once) bytes() int {
 }
 
 // newGetVersion reads the stored version of a key, even that of a hash whose fields have all expired. Below feature level 9,
-// a compare finds such a hash, so EXEC would abort.
+// EXEC compares that version, and would abort if WATCH had seen no key.
 func newGetVersion(key []byte) *flotillav1.Op {
 	get := newGet(key, true /* noValue */)
 	get.GetGet().AnyType = true
