@@ -262,16 +262,22 @@ func presentsCert(n testNode, caller *tls.Config, serial *big.Int) bool {
 	return conn.(*tls.Conn).ConnectionState().PeerCertificates[0].SerialNumber.Cmp(serial) == 0
 }
 
-// The error of a Go client says so if only one side may be using TLS.
+// The error of a Go client says so if only one side may be using TLS, or if its certificate is of another CA.
 func TestAClientNamesAMismatchOfTLS(t *testing.T) {
 	ca := tlstest.NewCA(t, "ca")
-	for want, nodeHasTLS := range map[string]bool{"require TLS": true, "this client uses TLS, but the port does not": false} {
+	foreign := tlstest.NewCA(t, "other").Client(t).TLS(t)
+	for want, hasTLS := range map[string]struct{ node, client bool }{
+		"require TLS": {node: true},
+		"this client uses TLS, but the port does not": {client: true},
+		"no certificate of the cluster's CA":          {node: true, client: true},
+	} {
 		cl := onLoopback(t)
 		var options client.Options
-		if nodeHasTLS {
+		if hasTLS.node {
 			cl.adjust = func(_ int, o *Options) { o.TLS = tlsFiles(t, ca, "127.0.0.1") }
-		} else {
-			options.Credentials = credentials.NewTLS(&tls.Config{RootCAs: ca.Pool()})
+		}
+		if hasTLS.client {
+			options.Credentials = credentials.NewTLS(&tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{foreign}})
 		}
 		options.Servers = []string{cl.add().Addresses().GRPC}
 		c, err := client.New(options)

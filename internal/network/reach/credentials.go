@@ -7,10 +7,12 @@ import (
 	"sync/atomic"
 
 	"google.golang.org/grpc/credentials"
+
+	"github.com/flotilla-kv/flotilla/internal/network/tlsalert"
 )
 
 // CountingCredentials returns credentials whose connections report the bytes that they receive. A dialer could do that too, but
-// the program may have set its own.
+// the program may have set its own. With TLS, the connections also report why the node has refused the client's certificate.
 func CountingCredentials(c credentials.TransportCredentials, received func(bytes int)) credentials.TransportCredentials {
 	return countingCredentials{c, received}
 }
@@ -25,6 +27,9 @@ func (c countingCredentials) ClientHandshake(ctx context.Context, authority stri
 	conn, info, err := c.TransportCredentials.ClientHandshake(ctx, authority, raw)
 	if err != nil {
 		return nil, nil, err
+	}
+	if _, isTLS := info.(credentials.TLSInfo); isTLS {
+		conn = tlsalert.Wrap(conn)
 	}
 	return countingConn{conn, c.received}, info, nil
 }

@@ -4,11 +4,10 @@ import (
 	"context"
 	"errors"
 	"net"
-	"os"
-	"sync/atomic"
-	"time"
 
 	"google.golang.org/grpc/credentials"
+
+	"github.com/flotilla-kv/flotilla/internal/network/tlsalert"
 )
 
 // Credentials returns credentials for gRPC clients and servers, with mutual TLS. A client checks
@@ -25,7 +24,7 @@ func (c grpcCredentials) ClientHandshake(ctx context.Context, authority string, 
 	if err != nil {
 		return nil, nil, err
 	}
-	return &callerConn{Conn: conn}, info, nil
+	return tlsalert.Wrap(conn), info, nil
 }
 
 // ServerHandshake does the server's part of a handshake. The deadline that gRPC has set on raw
@@ -35,39 +34,6 @@ func (c grpcCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 	c.files.incomingFailures.record("TLS handshake refused", raw.RemoteAddr().String(), err)
 	return conn, info, err
 }
-
-// callerConn is a client's connection. In TLS 1.3 the server checks the client's certificate after
-// the client's handshake has finished. It reports an error as an alert, and a write may fail before
-// the client has read the alert.
-type callerConn struct {
-	net.Conn
-	// hasReceived is true once the server has sent data, which means that it has accepted the certificate.
-	hasReceived atomic.Bool
-}
-
-// Read records that the server has sent data.
-func (c *callerConn) Read(b []byte) (int, error) {
-	n, err := c.Conn.Read(b)
-	if n > 0 && !c.hasReceived.Load() {
-		c.hasReceived.Store(true)
-	}
-	return n, err
-}
-
-// Write returns the alert, if there is one, instead of the error that it has caused.
-func (c *callerConn) Write(b []byte) (int, error) {
-	n, err := c.Conn.Write(b)
-	if err != nil && !c.hasReceived.Load() {
-		c.Conn.SetReadDeadline(time.Now().Add(alertWait))
-		if _, reason := c.Conn.Read(make([]byte, 1)); reason != nil && !errors.Is(reason, os.ErrDeadlineExceeded) {
-			err = reason
-		}
-	}
-	return n, err
-}
-
-// alertWait limits the wait for an alert, which has usually arrived already.
-const alertWait = 100 * time.Millisecond
 
 // Info describes the protocol, which is TLS.
 func (c grpcCredentials) Info() credentials.ProtocolInfo {
