@@ -13,7 +13,7 @@ import (
 )
 
 func redisCrowds() []Crowd {
-	huge, large, message := make([]byte, 16e6), make([]byte, 5e6), make([]byte, 34e3)
+	huge, large, medium, message := make([]byte, 16e6), make([]byte, 5e6), make([]byte, 250e3), make([]byte, 34e3)
 	putLarge := func(s *Site) error { return errorOf(s.kv.Put(s.ctx, "large", large)) }
 	return []Crowd{
 		{Name: "requests", Size: 16, keyExists: keyExists, member: withRedisConn(func(m *member, c *redisConn) error {
@@ -32,6 +32,12 @@ func redisCrowds() []Crowd {
 			m.gather()
 			return repeat(func() error { return c.call(len(large), "GET large") })
 		})},
+		// This value has no pages, so it is read in frames.
+		{Name: "frames", Size: 2000, prepare: func(s *Site) error { return errorOf(s.kv.Put(s.ctx, "medium", medium)) },
+			member: withRedisConn(func(m *member, c *redisConn) error {
+				m.gather()
+				return repeat(func() error { return c.call(len(medium), "GET medium") })
+			})},
 		{Name: "slow", Size: 150, prepare: putLarge, member: readLate(len(large), "GET large")},
 		{Name: "transactions", Size: 150, prepare: putLarge, member: readLate(len(large), "MULTI", "GET large", "INCR {large}.read", "EXEC")},
 		{Name: "scripts", Size: 150, prepare: putLarge,
