@@ -152,7 +152,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-flush-deletes-etcds",
 			breaks:  "from level 4 on, FLUSHALL and FLUSHDB spare virtual etcds",
-			changes: in("shardkv/internal/machine/flush.go", "case isFlush && level >= protocol.Level4:", "case isFlush && level >= protocol.Level9:"),
+			changes: in("shardkv/internal/machine/flush.go", "case o.ReplacesEtcd:", "case o.ReplacesEtcd || isFlush:"),
 			killers: append(by("./shardkv/internal/machine", "TestAFlushSparesEtcds"), by("./node", "TestEtcdForItsClients")...),
 		},
 	}
