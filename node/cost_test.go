@@ -92,53 +92,87 @@ func TestLongWhatACallCosts(t *testing.T) {
 	}
 }
 
+// portCosts are the limits at the finder port, and at the Redis port, which keeps the order across shards.
+type portCosts struct{ finder, ordered cost }
+
+// atEachPort runs a subtest for each of a node's two ports.
+func (c portCosts) atEachPort(t *testing.T, name string, n testNode, test func(t *testing.T, addr string, limit cost)) {
+	t.Run(name+"/finder", func(t *testing.T) { test(t, n.cl.FinderAddr(n.index), c.finder) })
+	t.Run(name+"/ordered", func(t *testing.T) { test(t, n.Addresses().RESP, c.ordered) })
+}
+
 // TestLongWhatAPipelineCosts sends 16 commands on different keys at a time. They must travel as one request for each of the
-// four groups.
+// four groups. To keep their order, writes take a second request for each group, and a decision.
 func TestLongWhatAPipelineCosts(t *testing.T) {
 	const pipelines, commandsEach = 200, 16
 	nodes := onLoopback(t).createCluster(3)
 	for _, w := range []struct {
 		command string
-		limit   cost
+		limits  portCosts
 	}{
-		{"SET string-# VALUE", cost{objects: 55, bytes: 16_000, wakeUps: 28, commands: 0.35}},
-		{"GET string-#", cost{objects: 36, bytes: 5_000, wakeUps: 16, commands: 0.01}},
-		{"HSET hash-# field VALUE", cost{objects: 105, bytes: 22_000, wakeUps: 28, commands: 0.35}},
-		{"HGET hash-# field", cost{objects: 62, bytes: 9_000, wakeUps: 17, commands: 0.01}},
-		{"ZINCRBY sorted-# 1 member", cost{objects: 115, bytes: 19_000, wakeUps: 28, commands: 0.35}},
-		{"EVAL return(redis.call('incr',KEYS[1])) 1 counter-#", cost{objects: 145, bytes: 26_000, wakeUps: 28, commands: 0.35}},
+		{"SET string-# VALUE", portCosts{
+			cost{objects: 55, bytes: 16_000, wakeUps: 28, commands: 0.35},
+			cost{objects: 115, bytes: 19_000, wakeUps: 40, commands: 0.65}}},
+		{"GET string-#", portCosts{
+			cost{objects: 36, bytes: 5_000, wakeUps: 16, commands: 0.01},
+			cost{objects: 60, bytes: 7_500, wakeUps: 22, commands: 0.01}}},
+		{"HSET hash-# field VALUE", portCosts{
+			cost{objects: 105, bytes: 22_000, wakeUps: 28, commands: 0.35},
+			cost{objects: 170, bytes: 27_000, wakeUps: 40, commands: 0.65}}},
+		{"HGET hash-# field", portCosts{
+			cost{objects: 62, bytes: 9_000, wakeUps: 17, commands: 0.01},
+			cost{objects: 100, bytes: 14_000, wakeUps: 22, commands: 0.01}}},
+		{"ZINCRBY sorted-# 1 member", portCosts{
+			cost{objects: 115, bytes: 19_000, wakeUps: 28, commands: 0.35},
+			cost{objects: 185, bytes: 20_000, wakeUps: 40, commands: 0.65}}},
+		{"EVAL return(redis.call('incr',KEYS[1])) 1 counter-#", portCosts{
+			cost{objects: 145, bytes: 26_000, wakeUps: 28, commands: 0.35},
+			cost{objects: 200, bytes: 26_000, wakeUps: 40, commands: 0.65}}},
 	} {
-		t.Run(strings.Fields(w.command)[0], func(t *testing.T) {
-			checkCost(t, nodes, pipelines*commandsEach, w.limit, newPipelineSender(t, nodes[0], w.command, 0, commandsEach, pipelines))
+		w.limits.atEachPort(t, strings.Fields(w.command)[0], nodes[0], func(t *testing.T, addr string, limit cost) {
+			checkCost(t, nodes, pipelines*commandsEach, limit, newPipelineSender(t, addr, w.command, 0, commandsEach, pipelines))
 		})
 	}
 }
 
-// TestLongWhatFramesCost has 64 connections, whose pipelines share frames (messages with many requests). A
-// GET or SET then needs no objects of its own. It costs only its share of the objects of the pipeline and
-// the frame. That share grows on an overloaded machine, where frames are smaller and commands reach the
-// slow log. If pipelines of reads did not share frames, each would need about 16 objects for each of the four groups.
+// TestLongWhatFramesCost has 64 connections, whose pipelines share frames (messages with many requests). At the finder port,
+// a GET or SET then needs one object, its operation, and its share of the objects of the pipeline and the frame. That share
+// grows on an overloaded machine, where frames are smaller and commands reach the slow log. If pipelines of reads did not
+// share frames, each would need about 16 objects for each of the four groups.
 func TestLongWhatFramesCost(t *testing.T) {
 	const connections, commands = 64, 320
 	nodes := onLoopback(t).createCluster(3)
 	for _, w := range []struct {
 		command      string
 		commandsEach int
-		limit        cost
+		limits       portCosts
 	}{
-		{"SET string-# VALUE", 64, cost{objects: 1.75, bytes: 6_000, wakeUps: 2, commands: 0.05}},
-		{"GET string-#", 64, cost{objects: 1.25, bytes: 2_000, wakeUps: 1, commands: 0.01}},
-		{"HSET hash-# field VALUE", 64, cost{objects: 15, bytes: 9_000, wakeUps: 2, commands: 0.05}},
-		{"SET string-# VALUE", 16, cost{objects: 2, bytes: 6_000, wakeUps: 3, commands: 0.05}},
-		{"GET string-#", 16, cost{objects: 3.5, bytes: 2_000, wakeUps: 2, commands: 0.01}},
-		{"HSET hash-# field VALUE", 16, cost{objects: 15, bytes: 9_000, wakeUps: 3, commands: 0.05}},
+		{"SET string-# VALUE", 64, portCosts{
+			cost{objects: 3.25, bytes: 6_000, wakeUps: 2, commands: 0.05},
+			cost{objects: 19, bytes: 11_000, wakeUps: 2, commands: 0.05}}},
+		{"GET string-#", 64, portCosts{
+			cost{objects: 2.25, bytes: 2_000, wakeUps: 1, commands: 0.01},
+			cost{objects: 10, bytes: 2_700, wakeUps: 1, commands: 0.01}}},
+		{"HSET hash-# field VALUE", 64, portCosts{
+			cost{objects: 15, bytes: 9_000, wakeUps: 2, commands: 0.05},
+			cost{objects: 76, bytes: 18_000, wakeUps: 4, commands: 0.15}}},
+		{"SET string-# VALUE", 16, portCosts{
+			cost{objects: 3.5, bytes: 6_000, wakeUps: 3, commands: 0.05},
+			cost{objects: 25, bytes: 11_000, wakeUps: 3, commands: 0.1}}},
+		{"GET string-#", 16, portCosts{
+			cost{objects: 3.5, bytes: 2_000, wakeUps: 2, commands: 0.01},
+			cost{objects: 15, bytes: 3_300, wakeUps: 2, commands: 0.01}}},
+		{"HSET hash-# field VALUE", 16, portCosts{
+			cost{objects: 15, bytes: 9_000, wakeUps: 3, commands: 0.05},
+			cost{objects: 112, bytes: 22_000, wakeUps: 8, commands: 0.6}}},
 	} {
-		t.Run(fmt.Sprint(strings.Fields(w.command)[0], "/", w.commandsEach), func(t *testing.T) {
+		name := fmt.Sprint(strings.Fields(w.command)[0], "/", w.commandsEach)
+		w.limits.atEachPort(t, name, nodes[0], func(t *testing.T, addr string, limit cost) {
 			var all []func()
 			for i := range connections {
-				all = append(all, newPipelineSender(t, nodes[0], w.command, i*w.commandsEach, w.commandsEach, commands/w.commandsEach))
+				all = append(all, newPipelineSender(t, addr, w.command, i*w.commandsEach, w.commandsEach, commands/w.commandsEach))
 			}
-			checkCost(t, nodes, connections*commands, w.limit, func() {
+			checkCost(t, nodes, connections*commands, limit, func() {
 				var running sync.WaitGroup
 				for _, send := range all {
 					running.Go(send)
@@ -152,7 +186,7 @@ func TestLongWhatFramesCost(t *testing.T) {
 // newPipelineSender connects to a node. The function that it returns sends the given number of pipelines, each after the
 // replies to the previous one. In the command, # stands for consecutive numbers that start at firstNumber, and VALUE
 // for a value.
-func newPipelineSender(t *testing.T, n testNode, command string, firstNumber, commandsEach, pipelines int) (send func()) {
+func newPipelineSender(t *testing.T, addr, command string, firstNumber, commandsEach, pipelines int) (send func()) {
 	var pipeline []byte
 	for i := range commandsEach {
 		words := strings.NewReplacer("#", fmt.Sprint(firstNumber+i), "VALUE", strings.Repeat("v", valueBytes))
@@ -162,7 +196,7 @@ func newPipelineSender(t *testing.T, n testNode, command string, firstNumber, co
 			pipeline = fmt.Appendf(pipeline, "$%d\r\n%s\r\n", len(arg), arg)
 		}
 	}
-	conn, err := net.Dial("tcp", n.Addresses().RESP)
+	conn, err := net.Dial("tcp", addr)
 	if err != nil {
 		t.Fatal(err)
 	}
