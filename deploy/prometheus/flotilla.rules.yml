@@ -51,7 +51,7 @@ groups:
       - alert: FlotillaRequestsFail
         expr: |-
           sum by (job) (rate(flotilla_client_request_errors_total{cause="cluster"}[2m]))
-            > 0.01 * sum by (job) (rate(flotilla_client_request_seconds_count[2m]))
+            > clamp_min(0.01 * sum by (job) (rate(flotilla_client_request_seconds_count[2m])), 0.1)
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -71,6 +71,10 @@ var thresholds = []struct {
 		s.vitals.Recent.Requests = s.counter("client_request_seconds_count", 100, concern.ShortPeriod)
 		s.vitals.Recent.FailedRequests = s.counter(`client_request_errors_total cause="cluster"`, x, concern.ShortPeriod)
 	}},
+	{concern.RequestsFail, func(s *scenario, x float64) {
+		s.vitals.Recent.Requests = s.counter("client_request_seconds_count", 0.5, concern.ShortPeriod)
+		s.vitals.Recent.FailedRequests = s.counter(`client_request_errors_total cause="cluster"`, x/10, concern.ShortPeriod)
+	}},
 	{concern.RequestsSlow, func(s *scenario, x float64) {
 		s.vitals.Recent.ReadsAndWrites, s.vitals.Recent.SlowReadsAndWrites = s.histogram("client_request_seconds_bucket", concern.SlowRequest, x)
 	}},

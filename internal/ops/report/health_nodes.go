@@ -22,7 +22,9 @@ const (
 	backupAgeMax      = 26 * time.Hour
 	archiveLateMax    = 3 * time.Minute
 	// badShareMax is the tolerated fraction of failed requests, and also that of slow requests.
-	badShareMax           = 0.01
+	badShareMax = 0.01
+	// failuresPerSecondMax is tolerated too. On a nearly idle cluster, a single retried attempt would exceed the share.
+	failuresPerSecondMax  = 0.1
 	busyPerSecondMax      = 1
 	refusalsPerSecondMax  = 0.1
 	reservedMemoryPartMax = 0.2
@@ -197,7 +199,7 @@ func (j *judge) checkRequests() {
 		readsAndWrites += float64(recent.GetReadsAndWrites())
 		slow += float64(recent.GetSlowReadsAndWrites())
 	}
-	if failed > badShareMax*requests {
+	if failed > max(badShareMax*requests, failuresPerSecondMax*concern.ShortPeriod.Seconds()) {
 		j.add(Warning, concern.RequestsFail, "%.0f %% of the requests have failed in the last %s, including attempts that clients retried",
 			100*failed/max(failed, requests), RoughDuration(concern.ShortPeriod)).Command = "flotilla slow"
 	}
