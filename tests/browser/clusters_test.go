@@ -32,6 +32,10 @@ func healthy() *console.State {
 		{Name: "leaderboard:eu", Share: 21, Type: "zset", Size: 48_210},
 	}}
 	assignShard(s, 7 /* shard */, 3 /* to */)
+	s.Rates = make(map[uint64]float64)
+	for shard, load := range s.Loads {
+		s.Rates[s.Shards[shard]] += float64(load.Reads + load.Writes)
+	}
 	assignShard(s, 19 /* shard */, 3 /* to */)
 	s.Moves[12] = console.Move{Shard: 7, From: 2, To: 3, Phase: "done", Percent: 100, Bytes: 48 << 20, Pause: 2100, Verified: true,
 		Reason: "group 2 had 2.4 times the load of group 3", Started: nowMs - 4*minute, Ended: nowMs - 4*minute + 900}
